@@ -46,7 +46,7 @@ cdef class Engine:
     cdef bytes arriving
     cdef size_t arrived
     # `relays`: it would be plain, and the router sends all commands on.
-    cdef bint plain, relays, clustered, authenticated, resp3, waits, closing, large, finishing, listens, tracks
+    cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
@@ -265,18 +265,10 @@ cdef class Engine:
         cdef bint mine
         cdef size_t read = 0
         while status == WHOLE:
-            found = 0
-            while found < BATCH_COUNT:
-                status = reader.read(base, size, &requests[found])
-                if status != WHOLE:
-                    break
-                found += 1
-                if not self.authenticated:
-                    # What it changes holds for the next.
-                    break
+            found = self.read_batch(base, size, requests, &status)
             self.core.note_ran()
-            self.prepare(requests, found)
             for at in range(found):
+                self.fetch_ahead(requests, at, found)
                 if played:
                     played -= 1
                     continue
@@ -439,6 +431,7 @@ cdef class Engine:
             self.see_rights(rights)
         self.resp3 = session.resp == 3
         self.clustered = session.clustered
+        self.scripted = session.scripted
         self.closing = session.closing
         self.waits = self.pending is not None or self.other.stalled
         self.listens = bool(session.channels)
@@ -496,29 +489,50 @@ cdef class Engine:
                 self.owns = <const uint8_t*>PyBytes_AS_STRING(self.owned)
         return 0
 
-    cdef void prepare(self, Request* requests, int count) noexcept:
-        """Find out what requests are, and have the processor fetch the memory that they need, all at once."""
-        cdef Argument* arguments
+    cdef int read_batch(self, const char* base, size_t size, Request* requests, int* status) except -1:
+        """Read requests, and have what the first ones need be fetched; return how many they are. `fetch_ahead` is for the others."""
+        cdef Node* root = &self.table.root
+        # What a request changes before AUTH holds for the next.
+        cdef int at, found = 0, most = BATCH_COUNT if self.authenticated else 1
+        while found < most:
+            status[0] = self.reader.read(base, size, &requests[found])
+            if status[0] != WHOLE:
+                break
+            self.identify(&requests[found])
+            fetch_slot(root, requests[found].slot)
+            found += 1
+        if found > 1:
+            for at in range(min(found, <int>PLACE_LEAD_COUNT)):
+                fetch_place(root, requests[at].slot, requests[at].hashed)
+            for at in range(min(found, <int>RECORD_LEAD_COUNT)):
+                fetch_record(root, requests[at].slot, requests[at].hashed)
+        return found
+
+    cdef inline void fetch_ahead(self, Request* requests, int at, int count) noexcept:
+        """Have something be fetched for the requests behind the one that runs next."""
+        if at + PLACE_LEAD_COUNT < count:
+            fetch_place(&self.table.root, requests[at + PLACE_LEAD_COUNT].slot, requests[at + PLACE_LEAD_COUNT].hashed)
+        if at + RECORD_LEAD_COUNT < count:
+            fetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
+
+    cdef inline int identify(self, Request* request) except -1:
+        """Find out which command a request is, and where its first key lies."""
+        cdef Argument* arguments = &self.reader.arguments[request.first]
         cdef Argument* key
-        cdef Request* request
-        cdef int at, place
-        for at in range(count):
-            request = &requests[at]
-            arguments = &self.reader.arguments[request.first]
-            request.op = self.core.op_of(arguments)
-            if request.op >= 0 and request.count > 1:
-                if self.core.parts[request.op] is not None:
-                    request.op = self.core.part_of(request.op, &arguments[1])
-                    if request.op < 0:
-                        continue
-                place = self.core.key_at[request.op]
-                key = &arguments[min(place, request.count - 1) if place > 0 else max(1, request.count + place)]
-                request.slot = slot_of(key.at, key.size)
-                request.hashed = hash_of(key.at, key.size)
-        self.fetch_for(requests, count)
+        cdef int place
+        request.op = self.core.op_of(arguments)
+        request.slot = request.hashed = 0
+        if request.op >= 0 and request.count > 1 and self.core.parts[request.op] is not None:
+            request.op = self.core.part_of(request.op, &arguments[1])
+        if request.op >= 0 and request.count > 1:
+            place = self.core.key_at[request.op]
+            key = &arguments[min(place, request.count - 1) if place > 0 else max(1, request.count + place)]
+            request.slot = slot_of(key.at, key.size)
+            request.hashed = hash_of(key.at, key.size)
+        return 0
 
     cdef int prepare_keys(self, Request* request, int first, int step, Request* keys) noexcept:
-        """Do so for a command's keys from an argument on; return for how many, as if each had a request."""
+        """Have a command's keys be fetched, from an argument on; return for how many, as if each had a request."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int at = first, count = 0
         if request.count <= 1 + step:
@@ -536,30 +550,16 @@ cdef class Engine:
         return count
 
     cdef void fetch_for(self, Request* requests, int count) noexcept:
-        cdef Node* node
-        cdef uint64_t entry
+        """Have all be fetched at once that some requests need."""
         cdef int at
-        if count < 2 or self.table.root.at == NULL:
-            return
-        for at in range(count):
-            if requests[at].op >= 0 and requests[at].count > 1:
-                node = below(&self.table.root, requests[at].slot >> 7)
-                if node.at != NULL:
-                    fetch(below(node, requests[at].slot & 127))
         if count < 3:
             return
         for at in range(count):
-            node = self.leaf_for(&requests[at])
-            if node != NULL:
-                fetch(<uint64_t*>node.at + home_of(requests[at].hashed, node.size))
+            fetch_slot(&self.table.root, requests[at].slot)
         for at in range(count):
-            node = self.leaf_for(&requests[at])
-            if node != NULL:
-                entry = likely_entry(node, requests[at].hashed)
-                if entry:
-                    fetch(record_in(entry))
-                    fetch(<char*>record_in(entry) + 64)
-                    fetch(<char*>record_in(entry) + 127)
+            fetch_place(&self.table.root, requests[at].slot, requests[at].hashed)
+        for at in range(count):
+            fetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
 
     cdef inline bint runs_here(self, Request* request) noexcept:
         """Say whether a command may run on this node's table, by what is known without looking for its keys."""
@@ -613,11 +613,6 @@ cdef class Engine:
             if key.size >= self.prefix_sizes[at] and not memcmp(key.at, self.prefixes[at], self.prefix_sizes[at]):
                 return True
         return False
-
-    cdef inline Node* leaf_for(self, Request* request) noexcept:
-        if request.op < 0 or request.count < 2:
-            return NULL
-        return leaf_of(&self.table.root, request.slot, request.hashed)
 
     # Commands
 
@@ -805,7 +800,7 @@ cdef class Engine:
 
     cdef bint make_room(self) except -1:
         """Make room as `has_room` says."""
-        if self.session.scripted:
+        if self.scripted:
             # There was some when the script began; nothing of what it sees goes meanwhile.
             return True
         return self.make_some_room()

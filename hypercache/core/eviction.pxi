@@ -34,9 +34,11 @@ cdef int evict(Table table) except -1:
     if table.dirty is not None and not table.alone:
         wanted = 1
     count = weigh_next(table, found, samples * wanted)
+    # By itself: with no branch that depends on a record, the processor waits for all of them at once.
+    for at in range(count):
+        found[at].score = score_of(table, record_in(found[at].entry))
     for at in range(count):
         each = &found[at]
-        each.score = score_of(table, record_in(each.entry))
         if chosen < wanted:
             chosen += 1
         elif each.score <= worst[chosen - 1].score:
@@ -79,13 +81,16 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
         slot = table.hand.digits[0] << 7 | table.hand.digits[1]
         entries = <uint64_t*>leaf.at
         at = table.hand_place if owned is None or owned[slot] else leaf.size
+        while at < leaf.size and have < count and not (expiring or around):
+            # Without a branch: which places are taken is chance, and each wrong guess costs as much as ten places.
+            found[have].entry, found[have].slot = entries[at], slot
+            have += entries[at] != 0
+            at += 1
         while at < leaf.size and have < count:
             if entries[at] and (not expiring or record_in(entries[at]).key_size & EXPIRES):
                 if around and have and entries[at] == found[0].entry:
                     return have
-                fetch(record_in(entries[at]))
-                found[have].entry = entries[at]
-                found[have].slot = slot
+                found[have].entry, found[have].slot = entries[at], slot
                 have += 1
             at += 1
         table.hand_place = at

@@ -361,13 +361,8 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
             if status != WHOLE or not pending.is_last():
                 break
             reader.keep_arguments()
-            at = found = 0
-            while found < BATCH_COUNT:
-                status = reader.read(base, size, &requests[found])
-                if status != WHOLE:
-                    break
-                found += 1
-            engine.prepare(requests, found)
+            at = 0
+            found = engine.read_batch(base, size, requests, &status)
             for place in range(found):
                 if (
                     not is_passed_on(engine, &requests[place])
@@ -499,6 +494,7 @@ cdef int put_in(Post post, PendingBatch pending, const char* base, Request* requ
     engine.runs += count
     if own:
         for at in range(count):
+            engine.fetch_ahead(requests, at, count)
             if engine.owns[requests[at].slot]:
                 run_own(engine, &requests[at], &pending.own)
     return 0

@@ -100,6 +100,30 @@ cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
     return entries[at]
 
 
+# A key is found by three looks, each of which may wait for memory: at its slot, at its place in a leaf, at its record. These have the
+# processor fetch one of them, by what the one before has brought. They are called with other work in between: a processor that is
+# asked for dozens of lines at once waits, or drops some.
+
+cdef inline void fetch_slot(Node* root, uint32_t slot) noexcept nogil:
+    if root.at != NULL and below(root, slot >> 7).at != NULL:
+        fetch(below(below(root, slot >> 7), slot & 127))
+
+
+cdef inline void fetch_place(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
+    cdef Node* leaf = leaf_of(root, slot, hashed)
+    if leaf != NULL:
+        fetch(<uint64_t*>leaf.at + home_of(hashed, leaf.size))
+
+
+cdef inline void fetch_record(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
+    cdef Node* leaf = leaf_of(root, slot, hashed)
+    cdef char* record = NULL if leaf == NULL else <char*>record_in(likely_entry(leaf, hashed))
+    if record != NULL:
+        fetch(record)
+        fetch(record + 64)
+        fetch(record + 111)
+
+
 cdef inline void add_entry(uint64_t* entries, uint32_t places, uint64_t entry) noexcept nogil:
     cdef uint32_t at = home_of(entry, places)
     while entries[at]:

@@ -23,6 +23,45 @@ cdef enum:
     IS_TEXT = -2  # in the place of a length: the argument is the last of `Reader.texts`
 
 
+cdef inline int read_head(const char* base, size_t size, size_t* cursor, char kind, int64_t most, int64_t* number) noexcept nogil:
+    """Read a line that says how many arguments follow, or how long one is, and go behind it; ODD where it is none that is plain."""
+    cdef size_t first = cursor[0] + 1, at = first
+    cdef int64_t value = 0
+    if first > size:
+        return MORE
+    if base[first - 1] != kind:
+        return ODD
+    while at < size and c"0" <= base[at] <= c"9":
+        if at - first >= LENGTH_MAX_DIGITS:
+            return ODD
+        value = value * 10 + (base[at] - c"0")
+        at += 1
+    if at == size:
+        return MORE
+    if base[at] != c"\r" or at == first or (base[first] == c"0" and at > first + 1):
+        return ODD
+    if at + 2 > size:
+        return MORE
+    if value > most:
+        return ODD
+    number[0] = value
+    cursor[0] = at + 2
+    return WHOLE
+
+
+cdef bint find_key(const char* base, size_t size, Argument* key) noexcept nogil:
+    """Find the second argument of what seems to be a request; most often that is a key."""
+    cdef size_t cursor = 0
+    cdef int64_t length = 0
+    if read_head(base, size, &cursor, c"*", size, &length) != WHOLE or read_head(base, size, &cursor, c"$", size, &length) != WHOLE:
+        return False
+    cursor += <size_t>length + 2
+    if read_head(base, size, &cursor, c"$", size, &length) != WHOLE or <size_t>length > size - cursor:
+        return False
+    key.at, key.size = base + cursor, <size_t>length
+    return True
+
+
 @cython.final
 cdef class Reader:
     """Finds the requests of one connection, however they are cut.
@@ -65,84 +104,61 @@ cdef class Reader:
             memmove(self.arguments, &self.arguments[self.first], self.count * sizeof(Argument))
         self.first = 0
 
-    cdef inline int number(self, const char* base, size_t size, int64_t* number) noexcept:
-        """Read the rest of a line as a number; ODD where it is none that is plain."""
-        cdef size_t at = self.cursor + 1
-        cdef int64_t value = 0
-        cdef size_t first = at
-        while at < size:
-            if base[at] == c"\r":
-                if at == first or (base[first] == c"0" and at > first + 1):
-                    return ODD
-                if at + 2 > size:
-                    return MORE
-                number[0] = value
-                self.cursor = at + 2
-                return WHOLE
-            if not c"0" <= base[at] <= c"9" or at - first >= LENGTH_MAX_DIGITS:
-                return ODD
-            value = value * 10 + (base[at] - c"0")
-            at += 1
-        return MORE
-
-    cdef int read(self, const char* base, size_t size, Request* request) except -2:
+    cdef inline int read(self, const char* base, size_t size, Request* request) except -2:
         """Read one request: WHOLE, or MORE of it must come, or it is ODD."""
-        cdef int status
-        cdef int64_t number = 0
-        if not self.missing:
-            if self.cursor >= size:
-                return MORE
-            if base[self.cursor] != c"*":
-                return ODD
-            status = self.number(base, size, &number)
-            if status != WHOLE:
-                return status
-            if not 0 < number <= self.arguments_max:
-                return ODD
-            self.missing = number
-            self.count = 0
-        while self.missing:
-            if self.length < 0:
-                if self.length == IS_TEXT:
-                    text = self.texts[len(self.texts) - 1]
-                    self.add_argument(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-                    continue
-                if self.cursor >= size:
-                    return MORE
-                if base[self.cursor] != c"$":
-                    return ODD
-                status = self.number(base, size, &number)
+        # Not in the object meanwhile: each byte that is read could be a part of that, for all that the compiler knows.
+        cdef size_t cursor = self.cursor
+        cdef int64_t missing = self.missing, length = self.length
+        cdef int status = WHOLE, place = self.first + self.count
+        if not missing:
+            status = read_head(base, size, &cursor, c"*", self.arguments_max, &missing)
+            if status != WHOLE or not missing:
+                return ODD if status == WHOLE else status
+        while missing:
+            if place == self.room:
+                self.grow()
+            if length == IS_TEXT:
+                self.take_text(&self.arguments[place])
+            else:
+                if length == NO_LENGTH:
+                    status = read_head(base, size, &cursor, c"$", self.length_max, &length)
+                if status == WHOLE and size - cursor < <size_t>length + 2:
+                    status = MORE
                 if status != WHOLE:
+                    self.cursor, self.missing, self.length, self.count = cursor, missing, length, place - self.first
                     return status
-                if number > self.length_max:
-                    return ODD
-                self.length = number
-            if size - self.cursor < <size_t>self.length + 2:
-                return MORE
-            number = self.length
-            self.add_argument(base + self.cursor, <size_t>number)
-            self.cursor += <size_t>number + 2
+                self.arguments[place] = Argument(base + cursor, <size_t>length)
+                cursor += <size_t>length + 2
+            place += 1
+            missing -= 1
+            length = NO_LENGTH
         request.first = self.first
-        request.count = self.count
+        request.count = place - self.first
         request.begin = self.begin
-        request.end = self.cursor
-        self.first += self.count
-        self.restart(self.cursor)
+        request.end = cursor
+        self.first = place
+        self.restart(cursor)
         return WHOLE
 
     cdef inline int add_argument(self, const char* at, size_t size) except -1:
-        cdef Argument* arguments
+        """Take an argument that was not read."""
         if self.first + self.count == self.room:
-            arguments = <Argument*>realloc(self.arguments, (2 * self.room + 64) * sizeof(Argument))
-            if arguments == NULL:
-                raise MemoryError
-            self.arguments = arguments
-            self.room = 2 * self.room + 64
-        arguments = &self.arguments[self.first + self.count]
-        arguments.at, arguments.size = at, size
+            self.grow()
+        self.arguments[self.first + self.count] = Argument(at, size)
         self.count += 1
-        self.missing -= 1
-        self.length = NO_LENGTH
+        return 0
+
+    cdef int grow(self) except -1:
+        cdef Argument* arguments = <Argument*>realloc(self.arguments, (2 * self.room + 64) * sizeof(Argument))
+        if arguments == NULL:
+            raise MemoryError
+        self.arguments = arguments
+        self.room = 2 * self.room + 64
+        return 0
+
+    cdef int take_text(self, Argument* argument) except -1:
+        text = self.texts[len(self.texts) - 1]
+        argument.at, argument.size = PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)
         return 0
 
     cdef inline bytes text_of(self, Argument* argument):

@@ -1,7 +1,10 @@
 # What the engines of a node share: which commands there are, what was run, and memory that each uses in turn.
 
 cdef enum:
-    BATCH_COUNT = 64
+    BATCH_COUNT = 128
+    # So many requests before its own runs is a key's place fetched, and its record.
+    PLACE_LEAD_COUNT = 16
+    RECORD_LEAD_COUNT = 8
     KEYS_COUNT = 64
     HANDED_OVER_MAX_COUNT = 4096
     SPARE_MAX_BYTES = 1 << 20
