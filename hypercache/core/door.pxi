@@ -40,12 +40,19 @@ cdef enum:
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
     TURN_NS = 1000000
+    # While nothing but requests goes on and no timer is due, so many turns are one: the reactor's part of each costs some 40 µs.
+    TURNS_JOINED_MAX_COUNT = 5
     # A client that has its reply asks again soon: to wait for that here costs less than a turn of the reactor, whose own timers and
     # sockets wait as long. Where nobody comes in time, so many turns go by before the next try: each time twice as many.
     NEXT_NS = 200000
     SKIPPED_LEAST_COUNT = 16
     SKIPPED_MOST_COUNT = 4096
     READ_BYTES = 32768
+    # Short reads of so many clients are gathered, so that the record of each is fetched while those before it are answered.
+    READS_MAX_COUNT = 32
+    GATHERED_BYTES = 8192
+    # Replies leave together, up to so much: a client that sleeps is woken by the first, which costs as much as fifteen SETs.
+    HELD_REPLIES_BYTES = 1 << 17
     PEER_READ_BYTES = 1 << 18
     # Who sends so much at once is busy: others are served first, and between them.
     BUSY_READ_BYTES = 8192
@@ -64,6 +71,15 @@ cdef inline int64_t monotonic_ns() noexcept nogil:
     return <int64_t>now.tv_sec * 1000000000 + now.tv_nsec
 
 
+cdef struct Read:
+    # What a client has sent, and where the key lies that it seems to begin with.
+    int fd
+    const char* at
+    size_t size
+    uint32_t slot
+    uint64_t hashed
+
+
 cdef class Door
 
 
@@ -73,7 +89,8 @@ cdef class Line:
 
     Args:
         engine: runs its requests.
-        protocol: sees to it where this cannot: `served(rest)` hears what could not be sent, `failed(error)` of a bug.
+        protocol: sees to it where this cannot: `served(rest)` hears what could not be sent, `dataReceived(data)` what was read
+            and not run, `failed(error)` of a bug.
     """
 
     cdef Engine engine
@@ -83,6 +100,9 @@ cdef class Line:
     # Where it was served last.
     cdef Door door
     cdef int fd
+    # Its replies that the door holds.
+    cdef const char* held
+    cdef size_t held_size
 
     def __cinit__(self, Engine engine, protocol):
         self.engine = engine
@@ -90,7 +110,27 @@ cdef class Line:
 
     def push(self, bytes message not None):
         """Send what the client has not asked for: `protocol.push(message)` hears of what could not be sent."""
-        send_push(self, message)
+        self.release()
+        if self.is_open():
+            self.engine.core.sent += self.write(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+        else:
+            self.protocol.push(message)
+
+    cdef inline int release(self) except -1:
+        """Send the replies that the door holds; before anything else is done with the socket."""
+        cdef size_t size = self.held_size
+        if size:
+            self.held_size = 0
+            self.engine.core.sent += self.write(self.held, size)
+        return 0
+
+    cdef ssize_t write(self, const char* data, size_t size) except -1:
+        """Send something, and return how much the kernel has taken: the rest is the protocol's, and so is the connection then."""
+        cdef ssize_t sent = max(<ssize_t>0, send(self.fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        if <size_t>sent < size:
+            self.door.lines[self.fd] = None
+            self.protocol.push(PyBytes_FromStringAndSize(data + sent, size - sent))
+        return sent
 
     cdef inline bint is_open(self):
         """Say whether the connection is served here now."""
@@ -103,6 +143,7 @@ cdef class Door:
 
     Args:
         epoll: the descriptor of their epoll.
+        timeout: returns the seconds until the reactor's next timer is due, None where there is none; None where nobody knows.
 
     Attributes:
         awaited: whether somebody waits for the end of this turn: nobody is waited for then.
@@ -111,7 +152,16 @@ cdef class Door:
     cdef int epoll
     # By descriptor: those of clients, and those of other nodes.
     cdef list lines, peers
-    cdef char[READ_BYTES] buffer
+    cdef object timeout
+    # What was read and not run yet, whose that is, and how much of the buffer it takes.
+    cdef char[GATHERED_BYTES + READ_BYTES] buffer
+    cdef Read[READS_MAX_COUNT] reads
+    cdef list readers
+    cdef size_t gathered
+    # Replies that leave at the end of the round, whose they are, and how much of their buffer they take.
+    cdef char[HELD_REPLIES_BYTES] replies
+    cdef list answered
+    cdef size_t held_size
     cdef char* peer_buffer
     # Whether nothing but requests and replies went on in this turn.
     cdef bint calm
@@ -125,8 +175,11 @@ cdef class Door:
     # Whether anything else was put off to the end of this turn.
     cdef public bint awaited
 
-    def __cinit__(self, int epoll):
+    def __cinit__(self, int epoll, timeout=None):
         self.epoll = epoll
+        self.timeout = timeout
+        self.readers = []
+        self.answered = []
         self.lines = []
         self.peers = []
         self.skipped_next = SKIPPED_LEAST_COUNT
@@ -153,7 +206,8 @@ cdef class Door:
 
     def close(self, int fd):
         """Leave a connection's events to others."""
-        if fd < len(self.lines):
+        if fd < len(self.lines) and self.lines[fd] is not None:
+            (<Line>self.lines[fd]).release()
             self.lines[fd] = None
         if fd < len(self.peers):
             self.peers[fd] = None
@@ -162,7 +216,7 @@ cdef class Door:
         """Serve what is ready; return the events of all other sockets."""
         cdef epoll_event[EVENTS_COUNT] events
         cdef list others = None
-        cdef int count, at, fd, busy
+        cdef int count, at, fd, busy, turns = 1
         cdef object line
         cdef int64_t end = monotonic_ns() + TURN_NS
         self.calm = True
@@ -179,7 +233,7 @@ cdef class Door:
                         events[busy] = events[at]
                         busy += 1
                         continue
-                    if self.serve_one(fd, <Line>line):
+                    if self.read(fd, <Line>line):
                         continue
                 elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
                     line = self.peers[fd]
@@ -188,23 +242,54 @@ cdef class Door:
                 if others is None:
                     others = []
                 others.append((fd, events[at].events))
+            self.run_reads()
             if busy:
+                self.send_replies()
                 others = self.serve_busy(events, busy, others)
             self.end_round()
             # Others must have their turn: timers, what has just come for them, and what was put off for now.
-            if count < 1 or others or not self.calm or monotonic_ns() > end:
+            if count < 1 or others or not self.calm:
                 break
+            if monotonic_ns() > end:
+                if self.awaited or self.timeout is None or turns == TURNS_JOINED_MAX_COUNT:
+                    break
+                seconds = self.timeout()
+                if seconds is not None and seconds * 1e9 < TURN_NS:
+                    break
+                turns += 1
+                end = monotonic_ns() + TURN_NS
             count = self.next(events)
         return others or ()
 
     cdef int end_round(self) except -1:
-        """Have what all sockets have made for other nodes leave."""
+        """Have what all sockets have made leave: for other nodes first, whose answers are waited for."""
         cdef Post post
         self.serving = False
         if self.post is not None:
             post, self.post = self.post, None
             post.at_door = False
             post.flush()
+        return self.send_replies()
+
+    cdef inline int hold(self, Line line, Output* out) except -1:
+        """Keep a client's replies until others have theirs."""
+        if self.held_size + out.size > HELD_REPLIES_BYTES or len(self.answered) >= READS_MAX_COUNT:
+            self.send_replies()
+        line.held, line.held_size = &self.replies[self.held_size], out.size
+        memcpy(&self.replies[self.held_size], out.at, out.size)
+        self.held_size += out.size
+        self.answered.append(line)
+        return 0
+
+    cdef int send_replies(self) except -1:
+        cdef Line line
+        for line in self.answered:
+            try:
+                line.release()
+            except Exception as error:
+                line.protocol.failed(error)
+        self.answered.clear()
+        self.held_size = 0
         return 0
 
     cdef int next(self, epoll_event* events) noexcept:
@@ -235,10 +320,11 @@ cdef class Door:
             for at in range(1, count):
                 if self.busy_of(&events[at]) < self.busy_of(&events[next]):
                     next = at
-            if self.busy_of(&events[next]) and not self.serve_one(events[next].data.fd, <Line>self.lines[events[next].data.fd]):
+            if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <Line>self.lines[events[next].data.fd]):
                 if others is None:
                     others = []
                 others.append((events[next].data.fd, events[next].events))
+            self.run_reads()
             count -= 1
             events[next] = events[count]
             if monotonic_ns() > end:
@@ -250,18 +336,54 @@ cdef class Door:
         cdef object line = self.lines[event.data.fd]
         return 0 if line is None else (<Line>line).busy
 
-    cdef bint serve_one(self, int fd, Line line) except -1:
-        """Run what a client has sent, and send the replies; False where there is something else to see to."""
-        cdef ssize_t size = recv(fd, self.buffer, READ_BYTES, MSG_DONTWAIT)
+    cdef bint read(self, int fd, Line line) except -1:
+        """Read what a client has sent, for `run_reads`; False where there is something else to see to."""
+        cdef Read* read = &self.reads[len(self.readers)]
+        cdef char* at = &self.buffer[self.gathered]
+        cdef ssize_t size = recv(fd, at, READ_BYTES, MSG_DONTWAIT)
+        cdef Argument key
         if size <= 0:
             return False
         line.busy = 0
         if size >= BUSY_READ_BYTES:
             self.busy_reads += 1
             line.busy = self.busy_reads
-        line.engine.core.received += size
-        self.run(fd, line, self.buffer, size)
+        read[0] = Read(fd, at, size, 0, 0)
+        if self.readers and find_key(at, size, &key):
+            read.slot, read.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
+            fetch_slot(&line.engine.table.root, read.slot)
+        self.readers.append(line)
+        self.gathered += size
+        if self.gathered >= GATHERED_BYTES or len(self.readers) == READS_MAX_COUNT:
+            self.run_reads()
         return True
+
+    cdef int run_reads(self) except -1:
+        """Run what clients have sent, and send the replies."""
+        cdef int at, count = len(self.readers)
+        cdef Read* reads = self.reads
+        cdef Line line
+        try:
+            for at in range(count):
+                if at + 2 < count:
+                    fetch_place(&(<Line>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
+                if at + 1 < count:
+                    fetch_record(&(<Line>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
+                line = <Line>self.readers[at]
+                if self.lines[reads[at].fd] is line:
+                    line.engine.core.received += reads[at].size
+                    self.run(reads[at].fd, line, reads[at].at, reads[at].size)
+                    continue
+                # What another client has sent has ended it, or changed what it may do.
+                self.calm = False
+                try:
+                    line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
+                except Exception as error:
+                    line.protocol.failed(error)
+        finally:
+            self.readers.clear()
+            self.gathered = 0
+        return 0
 
     cdef bint serve_peer(self, int fd, PeerLine line) except -1:
         """See to what another node has sent; False where there is something else to see to."""
@@ -283,6 +405,7 @@ cdef class Door:
         cdef ssize_t sent = 0
         cdef Output out = engine.core.take_output()
         try:
+            line.release()
             engine.run(data, size, wall_ms(), &out)
             pending = engine.pending
             if pending is not None:
@@ -297,8 +420,12 @@ cdef class Door:
                 return 0
             # What the client was told meanwhile may wait for room: the replies are behind that.
             if out.size and self.lines[fd] is line:
-                sent = max(<ssize_t>0, send(fd, out.at, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
-                engine.core.sent += out.size
+                if self.serving and out.size <= READ_BYTES and not engine.must_stop():
+                    self.hold(line, &out)
+                    sent = out.size
+                else:
+                    sent = max(<ssize_t>0, send(fd, out.at, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+                    engine.core.sent += out.size
             if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.held_size)):
                 self.lines[fd] = None
                 self.calm = False

@@ -355,18 +355,3 @@ cdef bint is_served(session) except -1:
     """Say whether what a session is told goes to its socket at once."""
     cdef object line = getattr(session.push, "__self__", None)
     return type(line) is Line and (<Line>line).is_open()
-
-
-cdef int send_push(Line line, bytes message) except -1:
-    """Send a client what it has not asked for; what the kernel does not take is the protocol's."""
-    cdef Door door = line.door
-    cdef size_t size = PyBytes_GET_SIZE(message), sent
-    if not line.is_open():
-        line.protocol.push(message)
-        return 0
-    sent = max(<ssize_t>0, send(line.fd, PyBytes_AS_STRING(message), size, MSG_NOSIGNAL | MSG_DONTWAIT))
-    line.engine.core.sent += sent
-    if sent < size:
-        door.lines[line.fd] = None
-        line.protocol.push(message[sent:] if sent else message)
-    return 0

@@ -81,7 +81,7 @@ class LeanReactor:
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
         self._epoll = select.epoll()
-        self.door = door_of(self._epoll.fileno())
+        self.door = door_of(self._epoll.fileno(), getattr(reactor, "timeout", None))
         self._masks: dict[int, int] = {}
         self._sockets: dict[int, Any] = {}
         self._numbers: dict[Any, int] = {}
@@ -339,6 +339,9 @@ class LeanReactor:
         number = self._numbers.get(each)
         if number is None:
             return
+        if self.door is not None and bit & select.EPOLLIN:
+            # First: replies that it holds may have the socket watched for room.
+            self.door.close(number)
         mask = self._masks[number] & ~bit
         if mask == self._masks[number]:
             return
@@ -348,19 +351,17 @@ class LeanReactor:
             return
         del self._masks[number], self._sockets[number], self._numbers[each]
         self._closed.add(number)
-        if self.door is not None:
-            self.door.close(number)
         if each.fileno() == number:
             self._epoll.unregister(number)
 
 
-def door_of(epoll: int) -> Any:
+def door_of(epoll: int, timeout: Callable[[], float | None] | None) -> Any:
     """Return what serves connections in compiled code; None where there is none."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Door
 
-    return Door(epoll)
+    return Door(epoll, timeout)
 
 
 def _nothing(call: DelayedCall) -> None:

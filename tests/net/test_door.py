@@ -1,25 +1,28 @@
-"""Whom compiled code serves first: who asks for little does not wait for those who send much."""
+"""The door: whom it serves first, what becomes of reads and replies that it holds for a round, and when its turn ends."""
 
 from __future__ import annotations
 
 import select
 import socket
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache.core import COMPILED, REASON
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.channels import CHANNEL
 from tests.resp.exchange import EngineClient, request
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 BUSY_COUNT = 12
 REQUESTS = request("incr", "n") * 1000
 ANSWERED_MAX_BYTES = 1 << 20
+ACT = request("publish", "act", "now")
 
 
 class Served:
@@ -30,8 +33,15 @@ class Served:
 
         self.node = EngineClient()
         self.epoll = select.epoll()
-        self.door = Door(self.epoll.fileno())
+        self.door = Door(self.epoll.fileno(), lambda: self.next_timer)
+        self.next_timer: float | None = 0.0
         self.sockets: list[socket.socket] = []
+        self.sessions: dict[socket.socket, Session] = {}
+        self.numbers: dict[socket.socket, int] = {}
+        # What the door has left to the protocols.
+        self.unsent: list[bytes] = []
+        self.unrun: list[bytes] = []
+        self.push, self.dataReceived = self.unsent.append, self.unrun.append
 
     def connect(self) -> socket.socket:
         from hypercache.core._compiled import Line
@@ -41,9 +51,18 @@ class Served:
         far.setblocking(False)
         session = Session(len(self.sockets), self.node.keyspace, self.node.server, self.node.now_ms)
         self.epoll.register(near.fileno(), select.EPOLLIN)
-        self.door.open(near.fileno(), Line(engine_for(session, self.node.server.table, RequestParser()), self))
+        line = Line(engine_for(session, self.node.server.table, RequestParser()), self)
+        session.push = line.push
+        self.door.open(near.fileno(), line)
         self.sockets += near, far
+        self.sessions[far], self.numbers[far] = session, near.fileno()
         return far
+
+    def when_published(self, act: Callable[[], object]) -> None:
+        """Have something be done in the midst of a round, by whoever publishes to the channel ``act``."""
+        session = Session(-1, self.node.keyspace, self.node.server, self.node.now_ms)
+        session.push = lambda message: act()
+        self.node.server.channels.listen(session, (CHANNEL, b"act"))
 
     def served(self, rest: bytes) -> None:
         pytest.fail("all replies fit into the sockets")
@@ -89,3 +108,80 @@ def test_who_asks_for_little_is_served_before_who_sends_much_and_those_in_turn(s
                 answered[place] += counted(client)
         assert max(answered) - min(answered) <= 1000
         served.door.serve()
+
+
+def test_each_of_many_clients_of_a_round_gets_its_own_replies(served: Served) -> None:
+    clients = [served.connect() for _ in range(100)]
+    for number, client in enumerate(clients):
+        # More than the door holds of either, and some requests are cut.
+        asked = request("echo", b"%d" % number * (20 * number)) * 2
+        client.sendall(asked[: -(number % 3) or None])
+    served.door.serve()
+    for number, client in enumerate(clients):
+        client.sendall(b"\r\n"[2 - number % 3 :])
+    while served.epoll.poll(0):
+        served.door.serve()
+    for number, client in enumerate(clients):
+        echoed = b"%d" % number * (20 * number)
+        assert client.recv(ANSWERED_MAX_BYTES) == b"$%d\r\n%b\r\n" % (len(echoed), echoed) * 2
+
+
+def test_a_message_comes_behind_the_replies_to_what_was_asked_before(served: Served) -> None:
+    first, second = served.connect(), served.connect()
+    served.when_published(lambda: served.sessions[first].push(b"+message\r\n"))
+    first.sendall(request("ping"))
+    second.sendall(ACT)
+    served.door.serve()
+    assert first.recv(100) == b"+PONG\r\n+message\r\n"
+
+
+def test_a_connection_that_leaves_the_door_within_a_round_loses_neither_replies_nor_requests(served: Served) -> None:
+    before, acting, behind = (served.connect() for _ in range(3))
+    answered = []
+
+    def close_both() -> None:
+        served.door.close(served.numbers[before])
+        served.door.close(served.numbers[behind])
+        answered.append(before.recv(100))
+
+    served.when_published(close_both)
+    before.sendall(request("ping"))
+    acting.sendall(ACT)
+    behind.sendall(request("incr", "n"))
+    served.door.serve()
+    assert answered == [b"+PONG\r\n"]
+    assert served.unrun == [request("incr", "n")]
+    assert served.node.session.store.peek(b"n") is None
+
+
+def test_replies_that_a_socket_does_not_take_are_left_to_its_protocol(served: Served) -> None:
+    client = served.connect()
+    reply = b"$1000\r\n%b\r\n" % (b"x" * 1000)
+    asked = 0
+    while not served.unsent:
+        client.sendall(request("echo", b"x" * 1000))
+        asked += 1
+        served.door.serve()
+    assert client.recv(ANSWERED_MAX_BYTES) + b"".join(served.unsent) == reply * asked
+    client.sendall(request("ping"))
+    assert served.door.serve() == [(served.numbers[client], select.EPOLLIN)]
+
+
+@pytest.mark.parametrize(
+    ("next_timer", "awaited", "rounds"), [(0.0, False, 1), (None, False, 5), (60.0, False, 5), (None, True, 1)]
+)
+def test_a_turn_goes_on_for_a_while_unless_something_is_due(
+    served: Served, next_timer: float | None, awaited: bool, rounds: int
+) -> None:
+    client = served.connect()
+
+    def take_a_turns_time_and_ask_again() -> None:
+        time.sleep(0.002)
+        served.door.awaited = awaited
+        client.sendall(ACT)
+
+    served.next_timer = next_timer
+    served.when_published(take_a_turns_time_and_ask_again)
+    client.sendall(ACT)
+    served.door.serve()
+    assert counted(client) == rounds
