@@ -39,7 +39,8 @@ def memory(rounds: int, quick: bool) -> list[Figure]:
     for _ in range(rounds):
         for each in (node(), redis_server(), *([memcached(_MEMCACHED_MEGABYTES)] if shutil.which("memcached") else [])):
             with each as server:
-                resident, said = server.rss_bytes(), _used_bytes(server)
+                # In this order: the first client has a node set up what all share.
+                said, resident = _used_bytes(server), server.rss_bytes()
                 took = _write(server, keys, "SET KEY LONGER")
                 grown = {"bytes": server.rss_bytes() - resident, "bytes by INFO's used_memory": _used_bytes(server) - said}
                 _note(measured, server, {f"memory a key, {unit}": bytes_ / keys for unit, bytes_ in grown.items() if bytes_})
