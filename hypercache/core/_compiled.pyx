@@ -32,7 +32,7 @@ from hypercache.values.lists import List
 from hypercache.values.sets import Set
 from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
-from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream
+from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
 from hypercache.wire.messages import CommandReply, ReplicateResponse
 from hypercache.values import Encoded, compacted, decoded, dwindles, measured, type_coded, type_of
 
@@ -74,6 +74,7 @@ include "ranges.pxi"
 include "sorted_sets.pxi"
 include "bits.pxi"
 include "glob.pxi"
+include "sorting.pxi"
 include "keys.pxi"
 include "several_sorted_sets.pxi"
 include "places.pxi"

@@ -195,7 +195,7 @@ NAMES = (
 ).split()
 
 # Those that are no part of the above, but seen to here.
-ALONE = frozenset(("time", "multi", "exec", "publish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
+ALONE = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
 
 cdef enum:
     # With those that Python runs.

@@ -698,7 +698,7 @@ cdef class Engine:
             return True
         if op >= OPS_COUNT:
             if op == self.core.publish_op:
-                return publish(self, request, a, out)
+                return publish(self, CHANNEL_KIND, request, a, out)
             return self.core.part[op] and run_part(self, self.core.part[op], request, a, out)
         if count < 2 and op < DBSIZE:
             return False

@@ -15,21 +15,15 @@ cdef int DUMP_VERSION_MAX = _DUMP_VERSION_MAX
 cdef tuple _NAMES = (b"string", *[type_coded(code).name.encode() for code in range(LIST_CODE, EXPIRING_CODE + 1)])
 
 
-cdef struct Weighed:
-    double score
-    Argument text
-
-
 cdef const char* DUMP_CODES = b"\1\2\5\4"
 cdef Argument[LISTED_MAX_COUNT] listed
-cdef Weighed[2 * MEMBERS_MAX_COUNT] weighed
 
 
 cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out) except -1:
     """Run a command; False where Python must, and nothing but the replies has changed."""
     cdef int op = request.op, count = request.count
     if op == SORT or op == SORT_RO:
-        return sort_members(engine, a, count, out)
+        return sort_members(engine, op, a, count, out)
     if op == DUMP:
         return dump_value(engine, a, out)
     if op == RESTORE:
@@ -225,62 +219,6 @@ cdef inline int answer_digits(int64_t number, Output* out) except -1:
     """Answer a number as a string."""
     cdef char[NUMBER_MAX_BYTES] digits
     return add_bulk(out, digits, number_text(number, digits))
-
-
-# SORT
-
-cdef int by_text(const void* one, const void* other) noexcept nogil:
-    cdef const Argument* first = &(<const Weighed*>one).text
-    cdef const Argument* second = &(<const Weighed*>other).text
-    cdef int order = memcmp(first.at, second.at, min(first.size, second.size))
-    return order if order else (first.size > second.size) - (first.size < second.size)
-
-
-cdef int by_score_and_text(const void* one, const void* other) noexcept nogil:
-    cdef double first = (<const Weighed*>one).score, second = (<const Weighed*>other).score
-    return (first > second) - (first < second) if first != second else by_text(one, other)
-
-
-cdef bint sort_members(Engine engine, Argument* a, int count, Output* out) except -1:
-    """Run ``SORT key [LIMIT first count] [ASC|DESC] [ALPHA]``."""
-    cdef Found found
-    cdef Packed value
-    cdef int64_t first = 0, most = -1
-    cdef int at = 2, members = 0, code
-    cdef bint descending = False, alpha = False
-    while at < count:
-        if is_word(&a[at], b"ASC", 3) or is_word(&a[at], b"DESC", 4):
-            descending = a[at].size == 4
-        elif is_word(&a[at], b"ALPHA", 5):
-            alpha = True
-        elif is_word(&a[at], b"LIMIT", 5) and at + 2 < count:
-            if not to_int64(a[at + 1].at, a[at + 1].size, &first) or not to_int64(a[at + 2].at, a[at + 2].size, &most):
-                return False
-            at += 2
-        else:
-            return False
-        at += 1
-    if count < 2 or not look(engine, &a[1], &found) or found.record == NULL:
-        return False
-    code = value_at(found.record)[0] if found.record.value_size & PACKED and found.record.value_size != OBJECT else 0
-    if not LIST_CODE <= code <= ZSET_CODE or not open_record(found.record, code, &value):
-        return False
-    while value.count:
-        next_text(&value, &weighed[members].text)
-        if code == ZSET_CODE:
-            next_score(&value)
-        if not alpha and not to_score(weighed[members].text.at, weighed[members].text.size, &weighed[members].score):
-            return False
-        members += 1
-    count_read(engine, &found)
-    qsort(weighed, members, sizeof(Weighed), by_text if alpha else by_score_and_text)
-    first = min(max(first, <int64_t>0), <int64_t>members)
-    most = members - first if most < 0 else min(most, members - first)
-    add_number(out, c"*", most)
-    for at in range(<int>first, <int>(first + most)):
-        found.key = &weighed[members - 1 - at if descending else at].text
-        add_bulk(out, found.key.at, found.key.size)
-    return True
 
 
 # DUMP and RESTORE

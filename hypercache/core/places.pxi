@@ -1,4 +1,4 @@
-# Places on the earth, which are scores of small sorted sets. Every step is that of `hypercache.resp.geohash`, so that equal numbers
+# Places on the earth, which are scores of sorted sets. Every step is that of `hypercache.resp.geohash`, so that equal numbers
 # come out.
 
 cdef enum:
@@ -31,7 +31,10 @@ cdef struct Search:
 
 cdef struct Near:
     double away
-    Member* member
+    Member member
+    # What it is sorted by: of equally far ones that comes first which was found first.
+    double rank
+    int64_t number
 
 
 cdef uint64_t spread(uint64_t number) noexcept nogil:
@@ -235,52 +238,86 @@ cdef int add_places(Engine engine, Request* request, Argument* a, Making* made, 
 
 cdef bint search_places(Engine engine, Request* request, Argument* a, Output* out) except -1:
     """Run GEOSEARCH, GEOSEARCHSTORE, GEORADIUS and its like; False where Python must."""
-    cdef int op = request.op, first = 2 if op == GEOSEARCHSTORE else 1, size, at
+    cdef int first = 2 if request.op == GEOSEARCHSTORE else 1
     cdef Source source
+    cdef LongSortedSet large = None
     cdef Search search
-    cdef Near[MEMBERS_MAX_COUNT] found
-    cdef Member[MEMBERS_MAX_COUNT] members
-    cdef Member one
-    cdef Place place
-    if request.count < 5 or not open_source(engine, request, first, &source):
+    cdef Output found = Output(NULL, 0, 0)
+    cdef int64_t size
+    if request.count < 5:
         return False
-    if source.record == NULL or value_at(source.record)[0] != ZSET_CODE or not read_search(request, a, first + 1, &source, &search):
-        return False
-    size = find_near(&search, &source, found)
-    if size < 0:
-        return False
-    use_source(engine, &source)
-    if op == GEOSEARCHSTORE:
-        for at in range(size):
-            one = found[at].member[0]
-            if search.stores_distance:
-                one.score = found[at].away / search.unit
-            if place_of_member(members, at, &one.text) >= 0:
-                return False
-            put_in_order(members, at, &one)
-        if not store_members(engine, a, members, size):
+    if open_source(engine, request, first, &source):
+        if source.record == NULL or value_at(source.record)[0] != ZSET_CODE:
             return False
-        add_number(out, c":", size)
+    elif source.record != NULL and source.record.value_size == OBJECT and type(value_of(source.record)) is LongSortedSet:
+        large = value_of(source.record)
     else:
-        add_number(out, c"*", size)
-        for at in range(size):
-            if search.with_distance or search.with_score or search.with_place:
-                add_number(out, c"*", 1 + search.with_distance + search.with_score + search.with_place)
-            add_bulk(out, found[at].member.text.at, found[at].member.text.size)
-            if search.with_distance:
-                answer_length(found[at].away / search.unit, out)
-            if search.with_score:
-                add_number(out, c":", <int64_t>found[at].member.score)
-            if search.with_place:
-                place_of_score(found[at].member.score, &place)
-                answer_place(engine, &place, out)
+        return False
+    if not read_search(request, a, first + 1, &source, large, &search):
+        return False
+    try:
+        size = find_near(&search, &source, large, &found)
+        if size < 0:
+            return False
+        use_source(engine, &source)
+        if request.op != GEOSEARCHSTORE:
+            answer_near(engine, &search, <Near*>found.at, size, out)
+        elif store_near(engine, a, &search, <Near*>found.at, size):
+            add_number(out, c":", size)
+        else:
+            return False
+    finally:
+        free(found.at)
     engine.count_look(source.record)
     return True
 
 
-cdef bint read_search(Request* request, Argument* a, int at, Source* source, Search* search) except -1:
+cdef bint store_near(Engine engine, Argument* a, Search* search, Near* found, int64_t size) except -1:
+    cdef Member[MEMBERS_MAX_COUNT] members
+    cdef int at
+    if size > MEMBERS_MAX_COUNT:
+        return False
+    for at in range(<int>size):
+        if search.stores_distance:
+            found[at].member.score = found[at].away / search.unit
+        if place_of_member(members, at, &found[at].member.text) >= 0:
+            return False
+        put_in_order(members, at, &found[at].member)
+    return store_members(engine, a, members, <int>size)
+
+
+cdef int answer_near(Engine engine, Search* search, Near* found, int64_t size, Output* out) except -1:
+    cdef Place place
+    cdef int64_t at
+    add_number(out, c"*", size)
+    for at in range(size):
+        if search.with_distance or search.with_score or search.with_place:
+            add_number(out, c"*", 1 + search.with_distance + search.with_score + search.with_place)
+        add_bulk(out, found[at].member.text.at, found[at].member.text.size)
+        if search.with_distance:
+            answer_length(found[at].away / search.unit, out)
+        if search.with_score:
+            add_number(out, c":", <int64_t>found[at].member.score)
+        if search.with_place:
+            place_of_score(found[at].member.score, &place)
+            answer_place(engine, &place, out)
+    return 0
+
+
+cdef bint locate(Source* source, LongSortedSet large, Argument* member, Place* place) noexcept:
+    """Find the place of a member; False where it has none."""
+    cdef Row* row
+    cdef int there
+    if large is not None:
+        row = find_row(&large.rows, member)
+        return row != NULL and place_of_score(row_score(row), place)
+    there = place_of_member(source.members, source.count, member)
+    return there >= 0 and place_of_score(source.members[there].score, place)
+
+
+cdef bint read_search(Request* request, Argument* a, int at, Source* source, LongSortedSet large, Search* search) except -1:
     """Read what is looked for; False for what is wrong, or rare."""
-    cdef int op = request.op, count = request.count, there
+    cdef int op = request.op, count = request.count
     cdef bint stores = op == GEOSEARCHSTORE, searches = op in (GEOSEARCH, GEOSEARCHSTORE)
     memset(search, 0, sizeof(Search))
     if not searches:
@@ -290,8 +327,7 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Sea
                 return False
             at += 2
         else:
-            there = place_of_member(source.members, source.count, &a[at])
-            if there < 0 or not place_of_score(source.members[there].score, &search.center):
+            if not locate(source, large, &a[at], &search.center):
                 return False
             at += 1
         if not to_score(a[at].at, a[at].size, &search.radius) or search.radius < 0 or not to_unit(&a[at + 1], &search.unit):
@@ -321,8 +357,7 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Sea
         elif not searches:
             return False
         elif is_word(&a[at], b"FROMMEMBER", 10) and not search.located:
-            there = place_of_member(source.members, source.count, &a[at + 1])
-            if there < 0 or not place_of_score(source.members[there].score, &search.center):
+            if not locate(source, large, &a[at + 1], &search.center):
                 return False
             search.located = True
             at += 1
@@ -355,43 +390,53 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Sea
     return search.located and search.measured and (search.count > 0 or not search.any)
 
 
-cdef int find_near(Search* search, Source* source, Near* found) noexcept nogil:
+cdef int64_t find_near(Search* search, Source* source, LongSortedSet large, Output* found) except -2:
     """Find the members within the area, in the order that was asked for; return how many they are, -1 where Python must see to it."""
     cdef Cell[AREA_CELLS_COUNT] cells
-    cdef int count = cells_around(search, cells), size = 0, at, place, before
-    cdef uint64_t number, beyond
+    cdef int count = cells_around(search, cells), at, place = 0
+    cdef int64_t size = 0
+    cdef double lowest, beyond
+    cdef Spot spot
+    cdef Scored* scored
     cdef Place there
     cdef Near one
-    cdef bint full = False
     for at in range(count):
-        number = number_of(&cells[at])
-        beyond = (number + 1) << 2 * (PLACE_STEPS - cells[at].steps)
-        number <<= 2 * (PLACE_STEPS - cells[at].steps)
-        for place in range(source.count):
-            if not <double>number <= source.members[place].score < <double>beyond:
+        lowest = <double>(number_of(&cells[at]) << 2 * (PLACE_STEPS - cells[at].steps))
+        beyond = <double>((number_of(&cells[at]) + 1) << 2 * (PLACE_STEPS - cells[at].steps))
+        place = 0
+        if large is not None:
+            spot = seek_score(&large.ranks, lowest, b"", 0, False)
+        while not (search.any and size == search.count):
+            if large is None and place < source.count:
+                one.member = source.members[place]
+                place += 1
+            elif large is not None and spot.at < large.ranks.counts[spot.block]:
+                scored = next_scored(&large.ranks, &spot)
+                one.member.score = scored.score
+                if scored.score < beyond:
+                    see_text(scored.row, &one.member.text)
+            else:
+                break
+            if one.member.score >= beyond:
+                break
+            if one.member.score < lowest:
                 continue
-            if not place_of_score(source.members[place].score, &there) or size == MEMBERS_MAX_COUNT:
+            if not place_of_score(one.member.score, &there):
                 return -1
             one.away = distance_within(search, there)
-            if one.away < 0:
-                continue
-            one.member = &source.members[place]
-            found[size] = one
-            size += 1
-            full = search.any and size == search.count
-            if full:
-                break
-        if full:
-            break
-    if search.ordered or (search.count and not search.any):
-        for at in range(1, size):
-            one = found[at]
-            before = at
-            while before and (found[before - 1].away < one.away if search.descending else found[before - 1].away > one.away):
-                found[before] = found[before - 1]
-                before -= 1
-            found[before] = one
-    return <int>min(<int64_t>size, search.count) if search.count else size
+            if one.away >= 0:
+                one.rank, one.number = -one.away if search.descending else one.away, size
+                add(found, <char*>&one, sizeof(Near))
+                size += 1
+    if size > 1 and (search.ordered or (search.count and not search.any)):
+        qsort(found.at, size, sizeof(Near), by_distance)
+    return min(size, search.count) if search.count else size
+
+
+cdef int by_distance(const void* one, const void* other) noexcept nogil:
+    cdef const Near* first = <const Near*>one
+    cdef const Near* second = <const Near*>other
+    return 1 if first.rank > second.rank or (first.rank == second.rank and first.number > second.number) else -1
 
 
 cdef double distance_within(Search* search, Place place) noexcept nogil:

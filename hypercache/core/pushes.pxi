@@ -2,6 +2,10 @@
 # together.
 
 cdef enum:
+    # What may be listened to, as `hypercache.resp.channels` numbers it.
+    CHANNEL_KIND = 0
+    PATTERN_KIND = 1
+    SHARD_KIND = 2
     # What is gathered goes out at the latest when it is so much.
     FAN_OUT_MAX_BYTES = 65536
     FAN_OUT_MAX_COUNT = 1024
@@ -104,7 +108,7 @@ cdef class FanOut:
 
     def forget(self, tuple name=None):
         """Look up anew who hears of what: somebody is the first to listen to a name, or was the last; None for any number of names."""
-        if name is None or name[0] == 1:
+        if name is None or name[0] == PATTERN_KIND:
             self.routes.clear()
         else:
             self.routes.pop(name, None)
@@ -335,18 +339,18 @@ cdef class FanOut:
             free(out.at)
 
 
-cdef bint publish(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run PUBLISH; False where the other engine must: what a client tells itself comes before the reply."""
+cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output* out) except -1:
+    """Run PUBLISH or SPUBLISH; False where the other engine must: what a client tells itself comes before the reply."""
     cdef FanOut fan_out = engine.core.fan_out
     cdef Route route
     cdef Py_ssize_t receivers
     if request.count != 3 or engine.listens:
         return False
     channel = engine.reader.text_of(&a[1])
-    route = fan_out.route_to(0, channel)
+    route = fan_out.route_to(kind, channel)
     receivers = fan_out.say(route, a[2].at, a[2].size)
     if route.elsewhere:
-        receivers += fan_out.channels.elsewhere(0, channel, engine.reader.text_of(&a[2]))
+        receivers += fan_out.channels.elsewhere(kind, channel, engine.reader.text_of(&a[2]))
     add_number(out, c":", receivers)
     return True
 

@@ -281,7 +281,7 @@ cdef class Stage:
             if op == core.time_op:
                 if count > 1:
                     return False
-                self.tell_time(core.server.microseconds())
+                tell_time(core.server.microseconds(), &self.scene.answer)
             else:
                 if count > 1:
                     request.slot, request.hashed = slot_of(name[1].at, name[1].size), hash_of(name[1].at, name[1].size)
@@ -331,13 +331,6 @@ cdef class Stage:
         if self.scene.answer.at[0] == c"-":
             core.server.count_error_in_script(core.entries[op], reply if type(reply) is bytes else None)
         return True
-
-    cdef int tell_time(self, int64_t now) except -1:
-        cdef char[NUMBER_MAX_BYTES] digits
-        add(&self.scene.answer, b"*2\r\n", 4)
-        add_bulk(&self.scene.answer, digits, number_text(now // 1000000, digits))
-        add_bulk(&self.scene.answer, digits, number_text(now % 1000000, digits))
-        return 0
 
 
 @cython.final

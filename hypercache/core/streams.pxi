@@ -75,43 +75,77 @@ cdef int add_row(object value, tuple entry, tuple row, object packing) except -1
     return 0
 
 
-cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
-    """Run ``XADD key [MAXLEN [=|~] count] * field value …`` on a stream that is there."""
-    cdef Table table = engine.table
-    cdef int count = request.count, at = 2, place
-    cdef int64_t most = -1
-    cdef uint64_t milliseconds = table.now
-    cdef bint inexact = False
-    cdef list command, row = []
-    if count > 4 and is_word(&a[2], b"MAXLEN", 6):
-        inexact = a[3].size == 1 and a[3].at[0] == c"~"
-        at = 4 if inexact or (a[3].size == 1 and a[3].at[0] == c"=") else 3
-        if not to_int64(a[at].at, a[at].size, &most) or most < 0:
-            return False
+cdef struct Trim:
+    # How many entries may stay, -1 for all; the lowest id that may, NULL for any; whether whole nodes alone go.
+    int64_t most
+    Argument* lowest
+    bint inexact
+
+
+cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
+    """Read ``MAXLEN|MINID [=|~] threshold``, if that stands there; return the place behind it, -1 where that is for Python."""
+    cdef bint by_id = at + 1 < count and is_word(&a[at], b"MINID", 5)
+    trim.most, trim.lowest, trim.inexact = -1, NULL, False
+    if not by_id and not (at + 1 < count and is_word(&a[at], b"MAXLEN", 6)):
+        return at
+    at += 1
+    if at + 1 < count and a[at].size == 1 and a[at].at[0] in (c"~", c"="):
+        trim.inexact = a[at].at[0] == c"~"
         at += 1
-    if at + 2 >= count or (count - at) % 2 == 0 or a[at].size != 1 or a[at].at[0] != c"*" or is_awaited(engine, &a[1]):
+    if by_id:
+        trim.lowest = &a[at]
+        return at + 1 if read_id(&a[at]) is not None else -1
+    return at + 1 if to_int64(a[at].at, a[at].size, &trim.most) and trim.most >= 0 else -1
+
+
+cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
+    """Do what `hypercache.resp.streams.Trim.apply` does; most often nothing goes, which is seen here."""
+    cdef int64_t limit = 0
+    cdef list ids
+    if (trim.most < 0 and trim.lowest == NULL) or not value.nodes:
+        return 0
+    ids = (<list>value.nodes)[0].ids
+    lowest = None if trim.lowest == NULL else read_id(trim.lowest)
+    if lowest is None and len(value) - (len(ids) if trim.inexact else 1) < trim.most:
+        return 0
+    if lowest is not None and not ids[len(ids) - 1 if trim.inexact else 0] < lowest:
+        return 0
+    if trim.inexact:
+        limit = trim_limit(engine.core.server.packing)
+    return value.trim(trim.most if lowest is None else None, lowest, whole_nodes=trim.inexact, limit=limit)
+
+
+cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on a stream that is there."""
+    cdef Table table = engine.table
+    cdef int count = request.count, at, place
+    cdef Trim trim
+    cdef uint64_t milliseconds = table.now
+    cdef list command, row = []
+    at = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
+    if at < 0 or at + 2 >= count or (count - at) % 2 == 0 or is_awaited(engine, &a[1]):
         return False
     last = value.last_id
-    if milliseconds > <uint64_t>last[0]:
+    if a[at].size != 1 or a[at].at[0] != c"*":
+        entry = read_id(&a[at])
+        if entry is None or not entry > last:
+            return False
+    elif milliseconds > <uint64_t>last[0]:
         entry = (milliseconds, 0)
     elif last[1] < LAST[1]:
         entry = (last[0], last[1] + 1)
     else:
         return False
-    if inexact and value.nodes and len(value) + 1 - most >= len(value.nodes[0].ids):
-        # The first node goes.
-        return False
     for place in range(at + 1, count):
         row.append(engine.reader.text_of(&a[place]))
     add_row(value, entry, tuple(row), engine.core.server.packing)
-    if 0 <= most < len(value) and not inexact:
-        value.trim(most, None, whole_nodes=False)
+    trimmed = apply_trim(engine, &trim, value)
     table.hits += 1
     command = None
     if table.dirty is not None:
         # With the id that it has got.
         command = [b"xadd", text_of(&a[1]), b"%d-%d" % entry, *row]
-        if most >= 0:
+        if trimmed:
             command[2:2] = [b"maxlen", b"%d" % len(value)]
     take_back(engine, &a[1], request.slot, request.hashed, record, value, command)
     add_id(out, entry)
@@ -157,20 +191,18 @@ cdef bint delete_entry(object value, tuple entry) except -1:
 
 
 cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
-    """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN [=] count``."""
+    """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN|MINID [=|~] threshold``."""
     cdef int op = request.op, at = 3 if op == XACK else 2
-    cdef int64_t most = 0, gone = 0
+    cdef int64_t gone = 0
+    cdef Trim trim
     cdef list ids = []
     cdef list by = None
-    if request.count <= at or (op == XTRIM and request.count < 4):
+    if request.count <= at:
         return False
     if op == XTRIM:
-        if a[3].size == 1 and a[3].at[0] == c"=":
-            at = 3
-        if request.count != at + 2 or not is_word(&a[2], b"MAXLEN", 6) or not to_int64(a[at + 1].at, a[at + 1].size, &most) or most < 0:
+        if read_trim(a, at, request.count, &trim) != request.count:
             return False
-        if most < len(value):
-            gone = value.trim(most, None, whole_nodes=False)
+        gone = apply_trim(engine, &trim, value)
     else:
         while at < request.count:
             entry = id_in(&a[at])

@@ -6,6 +6,8 @@ cdef enum:
     SELECT
     CLIENT_ID
     SWAPDB
+    TIME
+    SPUBLISH
     OBJECT_ENCODING
     OBJECT_REFCOUNT
     OBJECT_IDLETIME
@@ -23,7 +25,8 @@ cdef enum:
     TICK_MILLISECONDS = 64
 
 cdef tuple PART_NAMES = (
-    "", "echo", "select", "client|id", "swapdb", "object|encoding", "object|refcount", "object|idletime", "object|freq", "xinfo|stream", "xinfo|groups", "xinfo|consumers",
+    "", "echo", "select", "client|id", "swapdb", "time", "spublish", "object|encoding", "object|refcount", "object|idletime", "object|freq",
+    "xinfo|stream", "xinfo|groups", "xinfo|consumers",
     "xgroup|create", "xgroup|setid", "xgroup|destroy", "xgroup|createconsumer", "xgroup|delconsumer",
 )  # fmt: skip
 
@@ -42,11 +45,22 @@ cdef bint run_part(Engine engine, int part, Request* request, Argument* a, Outpu
         return True
     if part == SWAPDB:
         return exchange_stores(engine, a, out)
+    if part == TIME:
+        tell_time(engine.core.server.microseconds(), out)
+        return True
+    if part == SPUBLISH:
+        return publish(engine, SHARD_KIND, request, a, out)
     if part <= OBJECT_FREQ:
         return describe_value(engine, part, &a[2], out)
     if part >= XGROUP_CREATE:
         return change_groups(engine, part, request, a, out)
     return tell_stream(engine, part, request, a, out)
+
+
+cdef int tell_time(int64_t microseconds, Output* out) except -1:
+    add(out, b"*2\r\n", 4)
+    answer_digits(microseconds // 1000000, out)
+    return answer_digits(microseconds % 1000000, out)
 
 
 cdef bint select_store(Engine engine, Argument* number, Output* out) except -1:

@@ -81,15 +81,15 @@ def _by_pattern(session: Session, pattern: bytes, member: bytes) -> bytes | None
     """Return what is under the key, or the field of a hash, that a pattern names for a member."""
     if pattern == b"#":
         return member
-    if b"*" not in pattern:
+    before, star, behind = pattern.partition(b"*")
+    if not star:
         return None
-    key, _, field = pattern.partition(b"->")
-    if not field or b"*" not in key:
-        key, field = pattern, b""
-    value: Any = session.store.get(key.replace(b"*", member, 1))
+    end, _, field = behind.partition(b"->")
+    key = before + member + (end if field else behind)
+    value: Any = session.store.get(key)
     if field:
         is_hash = value is not None and issubclass(type_of(value).values, Hash)
-        found = session.store.current(key.replace(b"*", member, 1), value) if is_hash else None
+        found = session.store.current(key, value) if is_hash else None
         return None if found is None else found.get(field)
     return value if type(value) is bytes else None
 
@@ -103,13 +103,14 @@ def _score(text: bytes | None) -> float:
 
 
 def _ordered(session: Session, members: Sequence[bytes], options: _Options) -> list[bytes]:
-    weights = {member: member if options.by is None else _by_pattern(session, options.by, member) for member in set(members)}
-    if options.alpha:
-        # What has no weight comes first.
-        return sorted(members, key=lambda member: (weights[member] is not None, weights[member] or b""), reverse=options.descending)
-    scores = {member: _score(weight) for member, weight in weights.items()}
-    # Of members with the same score the text decides, so that the order is not any.
-    return sorted(members, key=lambda member: (scores[member], member), reverse=options.descending)
+    weights = members if options.by is None else [_by_pattern(session, options.by, member) for member in members]
+    # What has no weight comes first. Of members with the same score the text decides, so that the order is not any.
+    ranks: list[Any] = (
+        [(weight is not None, weight or b"") for weight in weights]
+        if options.alpha
+        else [*zip(map(_score, weights), members, strict=True)]
+    )
+    return [members[at] for at in sorted(range(len(members)), key=ranks.__getitem__, reverse=options.descending)]
 
 
 def _members_of(session: Session, value: Any, kind: type | None) -> list[bytes]:

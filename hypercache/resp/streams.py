@@ -13,15 +13,12 @@ from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, n
 from hypercache.resp.stream_ids import entries_reply, id_text, parse_id, parse_range
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
-from hypercache.values.streams import LAST, Id, Stream, id_behind
+from hypercache.values.streams import LAST, Id, Stream, id_behind, trim_limit
 from hypercache.values.streams import ZERO as FIRST_ID
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
-_TRIM_LIMIT_MAX_COUNT: Final = 1_000_000
-_TRIM_LIMIT_COUNT: Final = 10_000
-_NODES_COUNT: Final = 100
 _BOTH: Final = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 
 
@@ -80,7 +77,7 @@ class Trim(msgspec.Struct):
         if not self.inexact:
             limit = 0
         elif limit < 0:
-            limit = min(_NODES_COUNT * session.server.packing.stream_node_max_entries or _TRIM_LIMIT_COUNT, _TRIM_LIMIT_MAX_COUNT)
+            limit = trim_limit(session.server.packing)
         return value.trim(self.most, self.lowest, whole_nodes=self.inexact, limit=limit)
 
 

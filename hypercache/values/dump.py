@@ -202,7 +202,17 @@ class _Reader:
         return _inflated(self.take(size), whole)
 
     def strings(self, count: int) -> list[bytes]:
-        return [self.string() for _ in range(count)]
+        data, found = self._data, []
+        for _ in range(count):
+            # Most are short, and have their length in one byte.
+            begin = self.at + 1
+            end = begin + data[self.at]
+            if end - begin < 64 and end <= len(data):
+                found.append(data[begin:end])
+                self.at = end
+            else:
+                found.append(self.string())
+        return found
 
     def id(self) -> Id:
         """Return an id of 16 bytes."""

@@ -39,6 +39,11 @@ _EMPTY_BYTES: Final = 1000
 _GONE_COUNT: Final = 16
 
 
+def trim_limit(packing: Packing) -> int:
+    """Return how many entries an inexact trim removes at most, where it is not told: a hundred nodes, as in Redis."""
+    return min(100 * packing.stream_node_max_entries or 10_000, 1_000_000)
+
+
 def id_behind(before: Id) -> Id | None:
     """Return the next id, None behind the last."""
     if before[1] < LAST[1]:

@@ -64,6 +64,9 @@ COLLECTION_FORMS: Final = _forms(
     "zrevrangebyscore z +inf -inf w|zrangebyscore z b b limit n|zremrangebyscore z b b|zremrangebyrank z n n|"
     "xadd x * m v|xadd x * m v m v|xadd x * m|xadd x maxlen 3 * m v|xadd x MAXLEN ~ 5 * m v|"
     "xadd x maxlen = n * m v|xadd x maxlen ~ n * m v|"
+    "xadd x nomkstream minid ~ i * m v|xadd x minid i * m v|xadd x NOMKSTREAM maxlen n i m v|xadd x minid|xadd x maxlen ~ * m v|"
+    "xtrim x minid i|xtrim x minid ~ i|xtrim x maxlen ~ n|xtrim x maxlen ~|xtrim x maxlen ~ 1 limit n|"
+    "config set stream-node-max-entries 2|spublish k v|publish k v|"
     "xadd x 5-* m v|xadd x i m v|xadd x nomkstream * m v|xadd k * m v|xlen x|xlen x x|xrange x - +|xrange x i i|"
     "xrange x (1 +|xrange x i + count n|"
     "xrevrange x + -|xrevrange x + i COUNT 2|xrange x - + count|xrevrange x - +|xdel x 1-1|xtrim x maxlen n|"
@@ -112,6 +115,8 @@ KEY_FORMS: Final = _forms(
     "renamenx h h2|renamenx l l2|expire k 50|expire l 50|sadd s m m m|sadd s3 n n|rpush l n n n|rpush l m m|rpush l5 f f f|"
     "zadd z n m n n|hset h m v m v|sort l|sort l alpha|sort l alpha desc|sort l limit n n alpha|sort l5|sort l5 desc|"
     "sort l5 limit n n|sort s alpha|sort s3|sort s3 DESC|sort z|sort z ALPHA ASC|sort h|sort k|sort l0|sort l alpha limit 1|"
+    "sort l by G|sort l by G desc alpha|sort l5 by G get G get #|sort s by G limit n n|sort s3 by G alpha|sort z by G get G|"
+    "sort l get G alpha store l2|sort l5 store l5|sort_ro l by G|sort_ro l store l2|set a f|set b v|hset a1 a f b v|set 1 n|"
     "sort l by nosort|sort l get # alpha|sort l alpha store l2|sort_ro l alpha|sort_ro s3|sort_ro l5 desc|dump k|dump l|dump s|"
     "restore k 0 D replace|restore k n D REPLACE|restore k n D|restore l 0 D replace|restore k 0 D absttl|restore k 0 v replace|"
     "dump z|dump h|dump k0|dump|dbsize|dbsize 1|type l|type s|type h|type x|type k0|zadd z f m|xadd x * m v|del l2|del h2|del l|"
@@ -165,6 +170,7 @@ SESSION_FORMS: Final = _forms(
     "client reply skip|client no-touch on|client no-touch off|client pause 50|client pause 50 write|client pause 0|"
     "client unpause|flushdb|flushall|echo v|acl whoami|acl list|acl cat x|lastsave|role|script exists a|"
     "command count|command count x|config set maxmemory-samples 4|config set bad 1|pubsub numpat|pubsub numsub a|client getredir|"
+    "wait 0 0|wait x 0|slowlog reset|latency reset|script load return|"
     "client trackinginfo|client no-evict on|client no-evict x|memory doctor|module list"
 )
 
@@ -251,6 +257,9 @@ POOLS: Final[dict[str, Callable[[random.Random], bytes]]] = {
     "q": lambda rng: rng.choice([b"#", b""]) + rng.choice([b"%d" % rng.randrange(100), b"0", b"7", b"-1", b"70000"]),
     "e": lambda rng: rng.choice(
         [b"0", b"180", b"-180", b"85.05112878", b"%.3f" % rng.uniform(-90, 90), b"%.9f" % rng.uniform(10, 20)]
+    ),
+    "G": lambda rng: rng.choice(
+        [b"*", b"*", b"a*->a", b"a*->c", b"*->", b"a->*", b"*1->b", b"#", b"none", b"{a}*", b"c" * 300 + b"*"]
     ),
     "r": lambda rng: rng.choice([b"m", b"km", b"KM", b"ft", b"mi", b"x"]),
     "y": lambda rng: rng.choice([b"-", b"+", b"[a", b"(b", b"[c", b"[x%d" % rng.randrange(200), b"(", b"a", b"+x"]),

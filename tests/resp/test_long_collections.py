@@ -29,6 +29,10 @@ def _score(rng: random.Random) -> bytes:
     return rng.choice([b"%d" % rng.randrange(-50, 300), b"%.2f" % rng.uniform(-9, 99), b"0", b"inf", b"-inf", b"1e20"])
 
 
+def _degrees(rng: random.Random) -> bytes:
+    return rng.choice([b"%.6f" % rng.uniform(10, 14), b"%.6f" % rng.uniform(-80, 80)])
+
+
 def _value(rng: random.Random) -> bytes:
     return rng.choice([_member(rng), b"%d" % rng.randrange(1000), b"x" * rng.choice([0, 200, 254, 255, 256, 3000, 9000])])
 
@@ -50,6 +54,8 @@ POOLS: Final[dict[str, Callable[[random.Random], bytes | list[bytes]]]] = {
     "V": _many(80, _value),
     "P": _many(200, _member, _value),
     "S": _many(200, _score, _member),
+    "d": _degrees,
+    "G": _many(200, _degrees, _degrees, _member),
     "E": _many(200, lambda _: b"0", _member),
 }
 FORMS: Final[dict[str, str]] = {
@@ -77,6 +83,10 @@ FORMS: Final[dict[str, str]] = {
     "bzpopmax none z 0|zmpop 1 z min count p|bzmpop 0 1 z max|zunion 2 z o withscores|zinterstore o 2 z o|zrangestore o z n n|"
     "zadd o S|zdiff 2 z o|zadd e E|zadd e E|zrangebylex e y y|zrevrangebylex e y y limit n p|zlexcount e y y|zremrangebylex e y y|"
     "zrange e y y bylex|zrem e M|zadd e 0 m|object encoding z|sort z alpha limit 0 9|del z|del e|zscore l m",
+    "places": "geoadd g G|geoadd g d d m|zrem g M|geosearch g fromlonlat d d byradius p km asc withdist withhash|"
+    "geosearch g fromlonlat d d byradius 9000 km desc|geosearch g frommember m bybox p p km count p withcoord|"
+    "geosearch g fromlonlat d d byradius p mi count 3 any|georadius g d d p km|georadiusbymember_ro g m p km asc count 5|"
+    "geosearchstore o g fromlonlat 12 12 byradius p km|zrange o 0 -1 withscores|del g",
 }
 # Of a table by a hash the order is any; and Redis dumps what it has packed in its own way.
 UNORDERED: Final = {b"hgetall", b"hkeys", b"hvals", b"smembers", b"sinter", b"sunion", b"sdiff"}
