@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.glob import Glob
-from hypercache.resp.replies import bulk, push
+from hypercache.resp.replies import bulk
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -28,9 +27,9 @@ _PREFIXES: Final = (b"", b"p", b"s")
 Name = tuple[int, bytes]
 
 
-def told(resp: int, kind: int, what: bytes, *parts: bytes) -> bytes:
-    """Return a message about channels: what it is, then encoded parts."""
-    return push(resp, [bulk(_PREFIXES[kind] + what), *parts])
+def told(resp: int, kind: int, what: bytes, name: bytes, count: int) -> bytes:
+    """Return the answer to a (un)subscription: what it is, the encoded name, how much is listened to now."""
+    return b"%b3\r\n%b%b:%d\r\n" % (b"*" if resp == 2 else b">", bulk(_PREFIXES[kind] + what), name, count)
 
 
 class Channels:
@@ -41,6 +40,7 @@ class Channels:
         self.fan_out: Any = None  # sends those of one turn of the reactor together (`hypercache.core`); None where nothing does
         self._listeners: dict[Name, dict[Session, None]] = {}
         self._globs: dict[bytes, Glob] = {}
+        self._counts = [0, 0, 0]  # of the names, by kind
         # Called with a name and how many listen to it here, whenever that changes.
         self.changed: Callable[[Name, int], None] = lambda *_: None
         # Has other nodes tell their listeners of a message; returns how many these are.
@@ -61,27 +61,30 @@ class Channels:
     def listen(self, session: Session, name: Name) -> None:
         """Have a session hear of a name."""
         self.flush(session)
-        session.channels[name] = None
         listeners = self._listeners.get(name)
         if listeners is None:
             if name[0] == PATTERN:
                 self._globs[name[1]] = Glob(name[1])
             listeners = self._listeners[name] = {}
+            self._counts[name[0]] += 1
             self.forget(name)
         elif session in listeners:
             return
-        listeners[session] = None
+        listeners[session] = session.channels[name] = None
+        session.listens[name[0]] += 1
         self.changed(name, len(listeners))
 
     def leave(self, session: Session, name: Name) -> None:
         """Have a session hear no more of a name."""
         self.flush(session)
-        session.channels.pop(name, None)
-        listeners = self._listeners.get(name)
-        if listeners is None or listeners.pop(session, self) is self:
+        if name not in session.channels:
             return
+        listeners = self._listeners[name]
+        del listeners[session], session.channels[name]
+        session.listens[name[0]] -= 1
         if not listeners:
             del self._listeners[name]
+            self._counts[name[0]] -= 1
             if name[0] == PATTERN:
                 del self._globs[name[1]]
             self.forget(name)
@@ -147,12 +150,8 @@ class Channels:
 
     def count_of(self, kind: int) -> int:
         """Return how many names of a kind somebody listens to here."""
-        return sum(each[0] == kind for each in self._listeners)
+        return self._counts[kind]
 
     def names(self, kind: int, *, here: bool = False) -> list[bytes]:
         """Return what anybody listens to, wherever that is, or at this node."""
-        found: defaultdict[bytes, Any] = defaultdict()
-        for each in (*self._listeners, *(() if here else self.names_elsewhere())):
-            if each[0] == kind:
-                found[each[1]] = None
-        return list(found)
+        return list({name: None for of, name in (*self._listeners, *(() if here else self.names_elsewhere())) if of == kind})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
@@ -21,7 +20,7 @@ from hypercache.resp.replies import OK, ONE, ZERO, bulk, error, integer, nil, re
 from hypercache.resp.table import container
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.resp.contracts import Client
     from hypercache.resp.session import Session
@@ -84,19 +83,16 @@ def check_name(name: bytes) -> None:
 def _flags(session: Session) -> str:
     """Return what CLIENT LIST says of a client by letters."""
     tracking = session.tracking
-    flags = (
-        ("O", session in session.server.observed.monitors),
-        ("P", bool(session.channels)),
-        ("x", session.transaction is not None),
-        ("b", session.blocked is not None),
-        ("r", session.readonly),
-        ("t", tracking is not None),
-        ("R", tracking is not None and tracking.broken),
-        ("B", tracking is not None and tracking.mode == "bcast"),
-        ("e", session.no_evict),
-        ("T", session.no_touch),
-    )
-    return "".join([letter for letter, is_so in flags if is_so]) or "N"
+    return (
+        "O" * (session in session.server.observed.monitors)
+        + "P" * bool(session.channels)
+        + "x" * (session.transaction is not None)
+        + "b" * (session.blocked is not None)
+        + "r" * session.readonly
+        + ("" if tracking is None else "t" + "R" * tracking.broken + "B" * (tracking.mode == "bcast"))
+        + "e" * session.no_evict
+        + "T" * session.no_touch
+    ) or "N"
 
 
 def _kind(session: Session) -> bytes:
@@ -109,32 +105,18 @@ def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     session = client.session
     now = session.keyspace.now_ms
     door = client.describe()
-    if asked:
-        door["qbuf"] = sum(map(len, request_parts(asked)))
-    listens = Counter(kind for kind, _ in session.channels)
-    fields: dict[str, str | int] = {
-        "id": session.client_id,
-        "addr": door.pop("addr"),
-        "laddr": door.pop("laddr"),
-        "fd": door.pop("fd"),
-        "name": session.name.decode(),
-        "age": (now - session.connected_ms) // 1000,
-        "idle": max(0, now - session.last_ms) // 1000,
-        "flags": _flags(session),
-        "db": session.keyspace.index_of(session.store),
-        "sub": listens[CHANNEL],
-        "psub": listens[PATTERN],
-        "ssub": listens[SHARD],
-        "multi": -1 if session.transaction is None else len(session.transaction.queued),
-        **door,
-        "cmd": session.last_command,
-        "user": session.account.name,
-        "redir": redirect_of(session),
-        "resp": session.resp,
-        "lib-name": session.library_name.decode(),
-        "lib-ver": session.library_version.decode(),
-    }
-    return " ".join(f"{name}={value}" for name, value in fields.items())
+    listens = session.listens
+    return (
+        f"id={session.client_id} addr={door['addr']} laddr={door['laddr']} fd={door['fd']} name={session.name.decode()} "
+        f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={_flags(session)} "
+        f"db={session.keyspace.index_of(session.store)} sub={listens[CHANNEL]} psub={listens[PATTERN]} ssub={listens[SHARD]} "
+        f"multi={-1 if session.transaction is None else len(session.transaction.queued)} "
+        f"qbuf={sum(map(len, request_parts(asked))) if asked else door['qbuf']} "
+        "qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 "
+        f"oll={door['oll']} omem={door['omem']} tot-mem={door['tot-mem']} events={door['events']} cmd={session.last_command} "
+        f"user={session.account.name} redir={redirect_of(session)} resp={session.resp} "
+        f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()}\n"
+    )
 
 
 @client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0")
@@ -170,8 +152,8 @@ def client_setinfo(session: Session, args: list[bytes]) -> bytes:
 
 @client_command("info", 2, "Returns information about the connection.", "6.2.0")
 def client_info(session: Session, args: list[bytes]) -> bytes:
-    lines = [describe(client, args) for client in session.server.clients if client.session is session]
-    return verbatim(session.resp, "".join(f"{line}\n" for line in lines))
+    client = session.server.clients.get(session.client_id)
+    return verbatim(session.resp, describe(client, args) if client is not None and client.session is session else "")
 
 
 @client_command("list", -2, "Lists open connections.", flags=_ADMIN)
@@ -189,7 +171,7 @@ def client_list(session: Session, args: list[bytes]) -> bytes:
             chosen = [client for client in chosen if client.session.client_id in wanted]
         else:
             raise CommandError("ERR syntax error")
-    lines = [f"{describe(client, args if client.session is session else ())}\n" for client in chosen]
+    lines = [describe(client, args if client.session is session else ()) for client in chosen]
     return verbatim(session.resp, "".join(lines))
 
 
@@ -206,6 +188,7 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
     if len(args) % 2:
         raise CommandError("ERR syntax error")
     skip_me = True
+    among: Iterable[Client | None] = session.server.clients
     filters: list[Callable[[Client], bool]] = []
     for option, value in zip(args[2::2], args[3::2], strict=True):
         name = option.upper()
@@ -215,7 +198,9 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
             skip_me = value.lower() == b"yes"
         else:
             filters.append(_filter(session, name, value))
-    matches = [client for client in session.server.clients if all(chosen(client) for chosen in filters)]
+            if name == b"ID":
+                among = (session.server.clients.get(int(value)),)
+    matches = [client for client in among if client is not None and all(chosen(client) for chosen in filters)]
     if skip_me:
         matches = [client for client in matches if client.session is not session]
     _kill(session, matches)
@@ -323,13 +308,13 @@ def client_unblock(session: Session, args: list[bytes]) -> bytes:
     number = parse_int(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"TIMEOUT", b"ERROR")):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    for client in session.server.clients:
-        waiter = client.session.blocked if client.session.client_id == number else None
-        if waiter is not None:
-            by_error = len(args) == 4 and args[3].upper() == b"ERROR"
-            waiter.end(error("UNBLOCKED client unblocked via CLIENT UNBLOCK") if by_error else waiter.otherwise)
-            return ONE
-    return ZERO
+    client = session.server.clients.get(number)
+    waiter = None if client is None else client.session.blocked
+    if waiter is None:
+        return ZERO
+    by_error = len(args) == 4 and args[3].upper() == b"ERROR"
+    waiter.end(error("UNBLOCKED client unblocked via CLIENT UNBLOCK") if by_error else waiter.otherwise)
+    return ONE
 
 
 client = container(

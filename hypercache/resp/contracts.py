@@ -291,7 +291,7 @@ class Client(Protocol):
     @property
     def session(self) -> Session: ...
     def describe(self) -> dict[str, str | int]:
-        """Return what CLIENT LIST shows of the connection itself, in its order: the addresses, the descriptor, the buffers."""
+        """Return what CLIENT LIST shows of the connection itself, by its names: the addresses, the descriptor, the buffers."""
 
     def kill(self) -> None:
         """Close the connection at once."""

@@ -72,20 +72,21 @@ class Copies:
         self._waiting: dict[StoreLike, list[_Waiter]] = {}
         self._asking: set[StoreLike] = set()
 
-    def wait(self, session: Session, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
-        """Wait until ``count`` other nodes have a client's writes; 0 ms is for ever. ``done`` is called once, with how many do."""
+    def known(self, session: Session) -> int | None:
+        """Return how many other nodes have a client's writes, where nobody needs to be asked; else None."""
         store, written = session.store, self.written
         sure = written.always(store)
-        if sure is not None:
-            done(sure)
-            return
+        # Of what a lost node took nobody knows whether it told others.
+        if sure is None and (not written.most(store) or written.lost_ms > session.copied_ms):
+            session.copied_ms = store.now_ms
+            return 0
+        return sure
+
+    def wait(self, session: Session, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
+        """Wait until ``count`` other nodes have a client's writes; 0 ms is for ever. ``done`` is called once, with how many do."""
+        store = session.store
         since_ms, session.copied_ms = session.copied_ms, store.now_ms
-        most = written.most(store)
-        if not most or written.lost_ms > since_ms:
-            # Of what a lost node took nobody knows whether it told others.
-            done(0)
-            return
-        waiter = _Waiter(min(count, most), since_ms, done)
+        waiter = _Waiter(min(count, self.written.most(store)), since_ms, done)
         if timeout_ms:
             waiter.timer = self._clock.callLater(timeout_ms / 1000, waiter.end)
         self._waiting.setdefault(store, []).append(waiter)
@@ -150,6 +151,9 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     if copies is None or session.asked is not args:
         # In a transaction nobody waits.
         return ZERO
+    known = copies.known(session)
+    if known is not None:
+        return integer(known)
     session.later = lambda done: copies.wait(session, count, timeout_ms, lambda reached: done(integer(reached)))
     return None
 

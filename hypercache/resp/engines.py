@@ -22,17 +22,18 @@ if TYPE_CHECKING:
 _QUIET: Final = frozenset(
     (
         "acl|cat", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|list", "acl|log", "acl|users", "acl|whoami",
-        "client|getname", "client|getredir", "client|id", "client|setinfo", "client|setname",
+        "client|getname", "client|getredir", "client|id", "client|no-evict", "client|setinfo", "client|setname",
         "client|trackinginfo", "command|count", "command|docs", "command|getkeys", "command|getkeysandflags", "command|info",
-        "command|list", "config|get", "echo", "function|list", "function|stats", "info", "lastsave", "latency|doctor",
-        "latency|histogram", "latency|history", "latency|latest", "lolwut", "memory|doctor", "memory|stats", "module|list",
+        "command|list", "config|get", "echo", "function|dump", "function|list", "function|stats", "info", "lastsave",
+        "latency|doctor", "latency|histogram", "latency|history", "latency|latest", "latency|reset", "lolwut", "memory|doctor",
+        "memory|stats", "module|list",
         "pubsub|channels", "pubsub|numpat", "pubsub|numsub", "pubsub|shardchannels", "pubsub|shardnumsub", "role",
-        "script|exists", "slowlog|get", "slowlog|len", "time", "unwatch", "watch",
+        "script|exists", "script|load", "slowlog|get", "slowlog|len", "slowlog|reset", "time", "unwatch", "wait", "watch",
     )
 )  # fmt: skip
 """Commands that are not about keys, and after which others are run as before."""
 
-_SIMPLE: Final = _QUIET | {"client|info", "client|list", "client|no-evict", "config|set", "discard", "hello", "select", "swapdb"}
+_SIMPLE: Final = _QUIET | {"client|info", "client|list", "config|set", "discard", "hello", "select", "swapdb"}
 """With others of which that is not so. The compiled engine may call them like those on keys: their functions do all that is due."""
 
 

@@ -9,6 +9,7 @@ bounded by pattern times text, and what can be done with a pattern before any te
 from __future__ import annotations
 
 import re
+from operator import methodcaller
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
@@ -23,6 +24,7 @@ _STAR: Final = None
 _ANY: Final = frozenset(range(256))
 _ONE: Final = tuple(frozenset((byte,)) for byte in range(256))
 _EXPRESSION_MAX_TOKENS: Final = 256
+_PREFIX: Final = re.compile(rb"[^*?\[\\]*\*")
 _CARET, _DASH, _BACKSLASH, _CLOSE = b"^-\\]"
 
 
@@ -42,8 +44,12 @@ class Glob:
             raise CommandError(f"ERR pattern is too long, {GLOB_PATTERN_MAX_BYTES} bytes at most")
         self.text = pattern  # as given
         self.matches_all = pattern == b"*"  # the pattern is ``*``: nothing needs to be tried
+        if _PREFIX.fullmatch(pattern):
+            # Most are so, and an expression takes as long to compile as hundreds of texts to match.
+            self.matches = methodcaller("startswith", pattern[:-1])
+            return
         tokens = _tokens(pattern)
-        if tokens == [_STAR] and not self.matches_all:
+        if tokens == [_STAR]:
             # Redis tries a pattern, even one of stars, only while there is text left; `*` alone it does not try at all.
             self.matches = len
         elif len(tokens) <= _EXPRESSION_MAX_TOKENS:

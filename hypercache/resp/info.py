@@ -208,6 +208,6 @@ def info_text(session: Session, wanted: set[str]) -> str:
     parts = []
     for name, produce in producers.items():
         if everything or name in wanted or (by_default and name not in _NOT_BY_DEFAULT):
-            fields = "".join(f"{field}:{value}\r\n" for field, value in produce().items())
+            fields = "".join([f"{field}:{value}\r\n" for field, value in produce().items()])
             parts.append(f"# {'CPU' if name == 'cpu' else name.capitalize()}\r\n{fields}")
     return "\r\n".join(parts)

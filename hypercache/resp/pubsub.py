@@ -29,9 +29,9 @@ def _answer(session: Session, *parts: bytes) -> bytes:
     return b""
 
 
-def _count(session: Session, kind: int) -> bytes:
+def _count(session: Session, kind: int) -> int:
     """Return how much a session listens to: channels and patterns together, those of slots by themselves."""
-    return integer(sum([(each[0] == SHARD) == (kind == SHARD) for each in session.channels]))
+    return session.listens[SHARD] if kind == SHARD else len(session.channels) - session.listens[SHARD]
 
 
 def _subscribing(name: str, kind: int, since: str, summary: str) -> Command:

@@ -73,7 +73,7 @@ def array(items: Sequence[bytes]) -> bytes:
 
 def bulks(values: Sequence[bytes]) -> bytes:
     """Return an array of bulk strings."""
-    return array([bulk(value) for value in values])
+    return array([b"$%d\r\n%b\r\n" % (len(value), value) for value in values])
 
 
 def request_parts(arguments: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -94,7 +94,7 @@ def request_parts(arguments: Sequence[bytes]) -> tuple[bytes, ...]:
 
 def mapping(resp: int, pairs: Sequence[tuple[bytes, bytes]]) -> bytes:
     """Return a map of encoded keys and values; in RESP2 a flat array."""
-    body = b"".join(part for pair in pairs for part in pair)
+    body = b"".join([key + value for key, value in pairs])
     return (b"*%d\r\n%b" % (2 * len(pairs), body)) if resp == 2 else (b"%%%d\r\n%b" % (len(pairs), body))
 
 

@@ -67,8 +67,8 @@ def for_nodes(function: CommandFunction) -> CommandFunction:
 
     @wraps(function)
     def run(session: Session, args: list[bytes]) -> bytes | None:
-        router, entry = session.server.router, session.server.table.resolve(args)
-        if router is None or not router.relays or entry is None:
+        router = session.server.router
+        if router is None or not router.relays or (entry := session.server.table.resolve(args)) is None:
             return function(session, args)
         session.later = partial(router.ask_any, session, entry, args)
         return None
@@ -201,7 +201,7 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
     def found() -> bytes:
         return array([ZERO if scripts.get(digest) is None else ONE for digest in digests])
 
-    if session.server.router is None or all(scripts.get(digest) is not None for digest in digests):
+    if session.server.router is None or None not in map(scripts.get, digests):
         return found()
     session.later = lambda done: find_elsewhere(session, digests, lambda: done(found()))
     return None

@@ -51,6 +51,7 @@ class Session:
         "later",
         "library_name",
         "library_version",
+        "listens",
         "name",
         "no_evict",
         "no_touch",
@@ -95,6 +96,7 @@ class Session:
         self.seen = 0  # the last request for others that began before its last reply left (`hypercache.proxy.reads`)
         self.blocked: BlockedClient | None = None  # what its client waits for; None for nothing
         self.channels: dict[Name, None] = {}  # what its client listens to
+        self.listens = [0, 0, 0]  # how many of these are channels, patterns, and channels of one slot
         self.push: Callable[[bytes], None] = lambda _: None  # sends its client what it has not asked for
         # Notes what it reads, for a client that is to hear when that changes; None where nobody is.
         self.tracking: Tracking | None = None

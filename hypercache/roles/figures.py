@@ -6,7 +6,6 @@ import os
 import platform
 import resource
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.group_figures import group_figures
@@ -206,7 +205,9 @@ class ProcessFigures:
 def resident_bytes() -> int:
     """Return how much memory the process has; 0 where the system does not say."""
     try:
-        return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        # Without a buffer and a decoder, which take four times as long as the reading.
+        with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
+            return int(file.read(256).split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, ValueError):
         return 0
 

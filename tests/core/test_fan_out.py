@@ -24,6 +24,7 @@ class Listener:
     def __init__(self, resp: int) -> None:
         self.resp = resp
         self.channels = {}
+        self.listens = [0, 0, 0]
         self.heard = b""
 
     def push(self, message: bytes) -> None:

@@ -22,7 +22,8 @@ class DoorClient:
         self._engine = engine_for(session, door.first.server.table, RequestParser())
 
     def describe(self) -> dict[str, str | int]:
-        return {"addr": self.address, "laddr": "127.0.0.1:6379", "fd": 7, "qbuf": 0}
+        buffers = dict.fromkeys(("qbuf", "oll", "omem", "tot-mem"), 0)
+        return {"addr": self.address, "laddr": "127.0.0.1:6379", "fd": 7, "events": "r", **buffers}
 
     def kill(self) -> None:
         self.killed = True

@@ -237,6 +237,9 @@ class Waiting:
     def __init__(self) -> None:
         self.asked: list[tuple[object, int, int, Callable[[int], None]]] = []
 
+    def known(self, session: object) -> None:
+        """Say that others must be asked."""
+
     def wait(self, session: object, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
         self.asked.append((session, count, timeout_ms, done))
 
