@@ -13,6 +13,7 @@ import click
 from benchmarks import housekeeping, load, publishing
 from benchmarks.family_requests import CASES as FAMILY_CASES
 from benchmarks.large_requests import LARGE
+from benchmarks.operator_requests import CASES as OPERATOR_CASES
 from benchmarks.processes import Server, memcached, node, redis_server
 from benchmarks.report import Figure
 from benchmarks.requests import CASES, Case, encoded
@@ -20,7 +21,7 @@ from benchmarks.requests import CASES, Case, encoded
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-_CASES: Final = FAMILY_CASES | CASES | {"large": LARGE}
+_CASES: Final = FAMILY_CASES | CASES | OPERATOR_CASES | {"large": LARGE}
 
 # By how many are under way on a connection.
 _REQUESTS: Final = {1: 40_000, 16: 100_000, 100: 300_000}

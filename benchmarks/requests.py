@@ -8,6 +8,7 @@ import msgspec
 
 from hypercache.values.crc64 import crc64
 from hypercache.values.dump import dump
+from hypercache.values.hashes import Hash
 
 KEYS_COUNT = 100_000
 
@@ -30,6 +31,10 @@ redis.call('ZADD', KEYS[1], now, now)
 redis.call('EXPIRE', KEYS[1], window)
 return 1
 """
+_READS = "return redis.call('GET', KEYS[1])"
+_LIBRARY = f"""#!lua name=library
+redis.register_function{{function_name = 'reads', callback = function(KEYS) {_READS} end, flags = {{'no-writes'}}}}
+"""
 
 # Sixteen of these are where `load.c` puts a key.
 _WORDS = {
@@ -42,7 +47,11 @@ _WORDS = {
     "FIXED_SHA": sha1(_FIXED.encode()).hexdigest(),
     "SLIDING": _SLIDING,
     "SLIDING_SHA": sha1(_SLIDING.encode()).hexdigest(),
+    "READS": _READS,
+    "READS_SHA": sha1(_READS.encode()).hexdigest(),
+    "LIBRARY": _LIBRARY,
     "DUMPED": dump(b"x" * 64, crc64).decode("latin-1"),
+    "DUMPED_HASH": dump(Hash({b"field:%d" % number: b"value" for number in range(20)}), crc64).decode("latin-1"),
 }
 
 WITH_VALUES = "SET KEY VALUE"
