@@ -209,7 +209,9 @@ cdef class Core:
 
     def play(self, finders):
         """Run scripts from now on: those that one of these functions finds, by its digest, its text, or as a function by its name."""
-        self.programme = Programme(self, finders)
+        # Each world of Lua says so, and one may be made for the very script that is about to be played.
+        if self.programme is None:
+            self.programme = Programme(self, finders)
 
     def allowed_by(self, rights):
         """Return what rights say of each command: 1 where it may run, `IF_PREFIXED` where its keys decide, 0 where more does."""

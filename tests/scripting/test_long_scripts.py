@@ -64,6 +64,16 @@ def test_who_waits_too_long_is_told_and_may_end_the_script() -> None:
     assert other.run("SCRIPT", "KILL").startswith(b"-NOTBUSY ")
 
 
+def test_the_first_script_of_a_new_world_of_lua_may_take_long() -> None:
+    node = busy_node()
+    client = node.client()
+    assert client.run("EVAL", "return 1", 0) == integer(1)
+    client.run("SCRIPT", "FLUSH")
+    node.net.clock.advance(60)
+    client.send(request("EVAL", f"{LONG} return 7", 0))
+    assert finish(node, client) == [integer(7)]
+
+
 def test_a_script_cannot_catch_its_end() -> None:
     node = busy_node()
     client = node.client()
