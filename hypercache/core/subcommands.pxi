@@ -147,7 +147,7 @@ cdef inline int add_facts(Engine engine, int count, Output* out) except -1:
 cdef int add_count(Engine engine, object number, Output* out) except -1:
     """Answer how many entries there were, which may be more than 63 bits can say; nil where nobody knows."""
     cdef bytes text
-    if number is None or number == UNKNOWN:
+    if number is None:
         return engine.answer_nil(out)
     text = b":%d\r\n" % number
     return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
@@ -177,7 +177,7 @@ cdef bint tell_stream(Engine engine, int part, Request* request, Argument* a, Ou
             add_fact(b"last-delivered-id", out)
             add_id(out, group.last_id)
             add_fact(b"entries-read", out)
-            add_count(engine, group.entries_read, out)
+            add_count(engine, None if group.entries_read == UNKNOWN else group.entries_read, out)
             add_fact(b"lag", out)
             add_count(engine, value.lag(group), out)
     else:

@@ -38,6 +38,7 @@ STREAMS: Final = Family(
         "xgroup create K h $|xgroup create K g 0|xgroup create K h x|xgroup create K h 0 bad|xgroup create K h 0 mkstream",
         "xgroup create K h 0 entriesread 2|xgroup create K h 0 entriesread -2|xgroup create K h|xgroup setid K g 0",
         "xgroup setid K g $ entriesread 1|xgroup setid K nogroup 0|xgroup destroy K g|xgroup destroy K nogroup",
+        "xgroup setid K g $ entriesread 4|xgroup setid K g $ entriesread 5",
         "xgroup createconsumer K g bob|xgroup createconsumer K g alice|xgroup createconsumer K nogroup bob",
         "xgroup delconsumer K g alice|xgroup delconsumer K g bob|xgroup help|xgroup bad|xgroup|xack K g 1-1",
         "xack K g 1-1 2-0 9-9|xack K g x|xack K nogroup 1-1|xpending K g|xpending K nogroup|xpending K g - + 10 bob",
