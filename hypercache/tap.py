@@ -92,6 +92,7 @@ def makeService(options: Options) -> IService:
     # Not before the role is known: importing a node's parts costs half a second, which --help need not pay.
     from twisted.internet import reactor
 
+    from hypercache.net.lean import lean_reactor
     from hypercache.net.tracing import mark_traced
     from hypercache.roles.checking import faults_of
     from hypercache.roles.launch import Launch
@@ -118,8 +119,14 @@ def makeService(options: Options) -> IService:
     globalLogPublisher.addObserver(mark_traced)
     make_time_steady(reactor)
     stop_once(reactor)
+
+    def make(settings: Settings) -> Role:
+        # Where twistd does not run it, a program does, which has sockets of its own.
+        made: Role = role(settings, lean_reactor(reactor, alone=options.parent is not None))
+        return made
+
     try:
-        return Launch(lambda settings: role(settings, reactor), reading.settings, read, reactor, options.parent)
+        return Launch(make, reading.settings, read, reactor, options.parent)
     except (ConfigurationError, PluginError, StorageError) as error:
         raise SystemExit(f"hypercache: {reading.placed(str(error))}") from None
 

@@ -89,30 +89,17 @@ cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought,
     """Have the places of the next records fetched; return where those behind them begin."""
     cdef uint32_t place
     cdef size_t size
-    cdef Node* node
-    cdef uint64_t entry
     for place in range(count):
         size = hc_u32(at)
         sought[place].at = at
         sought[place].slot = slot_of(<const char*>at + ENTRY_HEAD_BYTES, size)
         sought[place].hashed = hash_of(<const char*>at + ENTRY_HEAD_BYTES, size)
         at += ENTRY_HEAD_BYTES + size + hc_u32(at + 4)
-        if table.root.at != NULL:
-            node = below(&table.root, sought[place].slot >> 7)
-            if node.at != NULL:
-                fetch(below(node, sought[place].slot & 127))
+        fetch_slot(&table.root, sought[place].slot)
     for place in range(count):
-        node = leaf_of(&table.root, sought[place].slot, sought[place].hashed)
-        if node != NULL:
-            fetch(<uint64_t*>node.at + home_of(sought[place].hashed, node.size))
+        fetch_place(&table.root, sought[place].slot, sought[place].hashed)
     for place in range(count):
-        node = leaf_of(&table.root, sought[place].slot, sought[place].hashed)
-        if node != NULL:
-            entry = likely_entry(node, sought[place].hashed)
-            if entry:
-                fetch(record_in(entry))
-                fetch(<char*>record_in(entry) + 64)
-                fetch(<char*>record_in(entry) + 127)
+        fetch_record(&table.root, sought[place].slot, sought[place].hashed)
     return at
 
 

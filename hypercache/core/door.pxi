@@ -40,13 +40,9 @@ cdef enum:
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
     TURN_NS = 1000000
-    # While nothing but requests goes on and no timer is due, so many turns are one: the reactor's part of each costs some 40 µs.
-    TURNS_JOINED_MAX_COUNT = 5
     # A client that has its reply asks again soon: to wait for that here costs less than a turn of the reactor, whose own timers and
-    # sockets wait as long. Where nobody comes in time, so many turns go by before the next try: each time twice as many.
-    NEXT_NS = 200000
-    SKIPPED_LEAST_COUNT = 16
-    SKIPPED_MOST_COUNT = 4096
+    # sockets wait as long.
+    PATIENCE_NS = 200000
     READ_BYTES = 32768
     # Short reads of so many clients are gathered, so that the record of each is fetched while those before it are answered.
     READS_MAX_COUNT = 32
@@ -143,16 +139,16 @@ cdef class Door:
 
     Args:
         epoll: the descriptor of their epoll.
-        timeout: returns the seconds until the reactor's next timer is due, None where there is none; None where nobody knows.
+        patience: for how many seconds the next request is waited for, where the last two came within as many.
 
     Attributes:
         awaited: whether somebody waits for the end of this turn: nobody is waited for then.
+        lively: whether requests follow one another so closely that the next one is waited for.
     """
 
     cdef int epoll
     # By descriptor: those of clients, and those of other nodes.
     cdef list lines, peers
-    cdef object timeout
     # What was read and not run yet, whose that is, and how much of the buffer it takes.
     cdef char[GATHERED_BYTES + READ_BYTES] buffer
     cdef Read[READS_MAX_COUNT] reads
@@ -168,21 +164,24 @@ cdef class Door:
     # Whether sockets are being served.
     cdef bint serving
     cdef int64_t busy_reads
-    # How many turns are still to go by without a wait for the next request, and how many will after a vain one.
-    cdef int skipped, skipped_next
+    cdef int64_t patience_ns, served_ns
+    cdef readonly bint lively
+    # By table that was changed in this turn, who has others hear of it; and when that was done last.
+    cdef dict changed
+    cdef int64_t told_ns
     # What is to leave for other nodes once all that are ready were served; None where nothing is.
     cdef Post post
     # Whether anything else was put off to the end of this turn.
     cdef public bint awaited
 
-    def __cinit__(self, int epoll, timeout=None):
+    def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9):
         self.epoll = epoll
-        self.timeout = timeout
+        self.patience_ns = <int64_t>(patience * 1e9)
+        self.changed = {}
         self.readers = []
         self.answered = []
         self.lines = []
         self.peers = []
-        self.skipped_next = SKIPPED_LEAST_COUNT
 
     def __dealloc__(self):
         free(self.peer_buffer)
@@ -212,54 +211,74 @@ cdef class Door:
         if fd < len(self.peers):
             self.peers[fd] = None
 
-    def serve(self):
-        """Serve what is ready; return the events of all other sockets."""
+    def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
+        """Serve what is ready, and what comes within some seconds; return the events of all other sockets as soon as there are any.
+
+        With ``waits`` it may be that nothing is ready yet.
+        """
         cdef epoll_event[EVENTS_COUNT] events
         cdef list others = None
-        cdef int count, at, fd, busy, turns = 1
-        cdef object line
-        cdef int64_t end = monotonic_ns() + TURN_NS
+        cdef int64_t began = monotonic_ns(), end = began + <int64_t>(seconds * 1e9), now
         self.calm = True
         self.awaited = False
-        count = epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
-        while True:
-            self.serving = True
-            busy = 0
-            for at in range(count):
-                fd = events[at].data.fd
-                line = self.lines[fd] if fd < len(self.lines) else None
-                if line is not None and events[at].events == <uint32_t>EPOLLIN:
-                    if (<Line>line).busy:
-                        events[busy] = events[at]
-                        busy += 1
-                        continue
-                    if self.read(fd, <Line>line):
-                        continue
-                elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
-                    line = self.peers[fd]
-                    if line is not None and self.serve_peer(fd, <PeerLine>line):
-                        continue
-                if others is None:
-                    others = []
-                others.append((fd, events[at].events))
-            self.run_reads()
-            if busy:
-                self.send_replies()
-                others = self.serve_busy(events, busy, others)
-            self.end_round()
+        cdef int count = self.next(events, end - began if waits else 0)
+        while count > 0:
+            others = self.serve_round(events, count)
+            now = monotonic_ns()
+            self.lively = now - self.served_ns < self.patience_ns
+            self.served_ns = now
+            if self.awaited:
+                end = min(end, began + TURN_NS)
+            if self.changed:
+                # To tell of changes costs as much as a hundred of them. So a turn has all of a millisecond where there are many.
+                end = min(end, self.told_ns + TURN_NS)
             # Others must have their turn: timers, what has just come for them, and what was put off for now.
-            if count < 1 or others or not self.calm:
+            if others or not self.calm or now >= end:
                 break
-            if monotonic_ns() > end:
-                if self.awaited or self.timeout is None or turns == TURNS_JOINED_MAX_COUNT:
-                    break
-                seconds = self.timeout()
-                if seconds is not None and seconds * 1e9 < TURN_NS:
-                    break
-                turns += 1
-                end = monotonic_ns() + TURN_NS
-            count = self.next(events)
+            count = self.next(events, end - now)
+        if self.changed:
+            self.told_ns = monotonic_ns()
+            changed, self.changed = self.changed, {}
+            for each in changed.values():
+                each.changed()
         return others or ()
+
+    cdef list serve_round(self, epoll_event* events, int count):
+        """Read each socket once; return the events of those that this cannot serve, None for none."""
+        cdef list others = None
+        cdef int at, fd, busy = 0
+        self.serving = True
+        for at in range(count):
+            fd = events[at].data.fd
+            line = self.lines[fd] if fd < len(self.lines) else None
+            if line is not None and events[at].events == <uint32_t>EPOLLIN:
+                if (<Line>line).busy:
+                    events[busy] = events[at]
+                    busy += 1
+                    continue
+                if self.read(fd, <Line>line):
+                    continue
+            elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
+                line = self.peers[fd]
+                if line is not None and self.serve_peer(fd, <PeerLine>line):
+                    continue
+            if others is None:
+                others = []
+            others.append((fd, events[at].events))
+        self.run_reads()
+        if busy:
+            self.send_replies()
+            others = self.serve_busy(events, busy, others)
+        self.end_round()
+        return others
+
+    cdef int note_change(self, Table table, teller) except -1:
+        """Have ``teller.changed()`` called at the end of the turn, or now where this is none of the door's."""
+        if self.serving:
+            self.changed[table] = teller
+        else:
+            teller.changed()
+        return 0
 
     cdef int end_round(self) except -1:
         """Have what all sockets have made leave: for other nodes first, whose answers are waited for."""
@@ -267,8 +286,11 @@ cdef class Door:
         self.serving = False
         if self.post is not None:
             post, self.post = self.post, None
-            post.at_door = False
-            post.flush()
+            post.at_door, post.ends_round = False, True
+            try:
+                post.flush()
+            finally:
+                post.ends_round = False
         return self.send_replies()
 
     cdef inline int hold(self, Line line, Output* out) except -1:
@@ -292,23 +314,20 @@ cdef class Door:
         self.held_size = 0
         return 0
 
-    cdef int next(self, epoll_event* events) noexcept:
+    cdef int next(self, epoll_event* events, int64_t most_ns) noexcept:
         """Return how many sockets are ready, or will be in a moment."""
         cdef Pause pause
         cdef int count
-        if self.awaited:
+        if self.awaited or not self.lively or most_ns <= 0:
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
-        if self.skipped:
-            self.skipped -= 1
-            return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
-        pause.seconds, pause.nanoseconds = 0, NEXT_NS
+        most_ns = min(most_ns, self.patience_ns)
+        pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
         with nogil:
             count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
-        if count > 0:
-            self.skipped_next = SKIPPED_LEAST_COUNT
-        else:
-            self.skipped = self.skipped_next
-            self.skipped_next = min(2 * self.skipped_next, <int>SKIPPED_MOST_COUNT)
+        if count < 0:
+            # A signal has come, or the kernel is older.
+            self.lively = False
+            return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
         return count
 
     cdef list serve_busy(self, epoll_event* events, int count, list others):
@@ -390,12 +409,18 @@ cdef class Door:
         cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
         if size <= 0:
             return False
+        line.door = self
         try:
-            if not line.receive(self.peer_buffer, size, wall_ms()):
-                self.calm = False
+            if line.sealed is None:
+                line.receive(self.peer_buffer, size, wall_ms())
+            else:
+                line.sealed(PyBytes_FromStringAndSize(self.peer_buffer, size))
+            self.calm = self.calm and line.calm
         except Exception as error:
             self.peers[fd] = None
             line.link.failed(error)
+        finally:
+            line.door = None
         return True
 
     cdef int run(self, int fd, Line line, const char* data, size_t size) except -1:
@@ -435,8 +460,7 @@ cdef class Door:
                 # Its end is seen to here, too.
                 pending.door, pending.line, pending.fd = self, line, fd
             if engine.table.dirty or engine.table.lapsed:
-                self.calm = False
-                line.protocol.changed()
+                self.note_change(engine.table, line.protocol)
         except Exception as error:
             self.lines[fd] = None
             line.protocol.failed(error)

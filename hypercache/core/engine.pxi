@@ -741,25 +741,11 @@ cdef class Engine:
     ) except -1:
         """Write a value under a new stamp."""
         cdef Table table = self.table
-        cdef bint new = False
+        if value.size <= LONG_VALUE_BYTES:
+            return table.set(key, value, deadline, slot, hashed, kind)
+        # `put` makes an object of it.
         table.clock += 1
-        if value.size > LONG_VALUE_BYTES:
-            # `put` makes an object of it.
-            new = table.put(
-                PyBytes_FromStringAndSize(key.at, key.size),
-                self.reader.text_of(value),
-                deadline,
-                stamp_from(table.clock, table.own),
-            )
-        elif not deadline and table.overwrite(key, value, kind, slot, hashed):
-            pass
-        else:
-            new = table.write(key.at, key.size, value.at, value.size, kind, deadline, table.clock, table.own, slot, hashed)
-        if new and table.tombstones.count:
-            table.tombstones.discard(slot, PyBytes_FromStringAndSize(key.at, key.size))
-        if table.dirty is not None:
-            table.dirty[PyBytes_FromStringAndSize(key.at, key.size)] = 0
-        return 0
+        return table.note_set(key, slot, table.put(text_of(key), self.reader.text_of(value), deadline, stamp_from(table.clock, table.own)))
 
     cdef inline void count_look(self, Record* record) noexcept:
         if record == NULL:

@@ -35,8 +35,8 @@ cdef class Post:
     cdef size_t size
     # Somebody puts something in.
     cdef int busy
-    # A door sends all that its turn makes.
-    cdef bint at_door
+    # A door sends all that its round makes; it is doing so.
+    cdef bint at_door, ends_round
 
     def __cinit__(self, send, reads=None):
         self.send = send

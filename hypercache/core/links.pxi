@@ -5,13 +5,14 @@
 # peer is a member. `hypercache.wire.decoder` and `hypercache.net.dispatch` are the specification.
 #
 # To have another type of message taken here:
-# 1. Give its type a name in the enum below, and a branch in `is_taken` and in `PeerLine.take`.
+# 1. Give its type a name in the enum below, and a branch in `PeerLine.is_taken` and in `PeerLine.take`.
 # 2. The branch calls a function of one's own, `bint take_something(PeerLine line, Frame* frame) except -1`. It has the message's body
 #    in `frame` and may answer with `line.answer`. It returns False where the message is for Python; then nothing may have been done.
 
 cdef enum:
     COMMAND = 0x50
     COMMAND_REPLY = 0x51
+    BASE = 1
     EXTENDED = 2
     # Flags of an extension.
     IS_NUMBERED = 0x01
@@ -34,23 +35,27 @@ cdef struct Frame:
     size_t length
 
 
-cdef inline bint is_taken(uint8_t type) noexcept nogil:
-    return type == COMMAND or type == COMMAND_REPLY or type == REPLICATE_DATA or type == RECORDS_TAKEN
-
-
 @cython.final
 cdef class PeerLine:
-    """Takes what comes over a link to a member.
+    """Takes what comes over a link to a member, or from a base peer.
 
     Args:
         link: the link, as `hypercache.net.taking.Taking` shows it.
         longest: by type, the longest payload, in bytes.
+        extended: whether its frames are of version 0x02; of a base peer SETs alone are taken.
+        sealed: verifies what the door has read, and has it fed here; None where there are no seals.
     """
 
-    cdef object link
+    cdef object link, sealed
+    cdef uint8_t version
+    # What a base peer's SETs go to, and by which name, until Python has had a say; None where it must be asked.
+    cdef Table table
+    cdef bytes store
+    # Who has read what is being taken; None where that was Python.
+    cdef Door door
     cdef uint32_t[256] longest
     cdef int64_t now_ms
-    # Whether nothing was left to Python in this read, and nothing has changed.
+    # Whether nothing was left to Python in this read.
     cdef bint calm
     # The beginning of a frame whose rest is to come, and how long it is whole.
     cdef char* held
@@ -60,9 +65,10 @@ cdef class PeerLine:
     # By type, how many messages were taken in this read, and how many answers were made.
     cdef uint32_t[256] taken, answers
 
-    def __cinit__(self, link, longest):
+    def __cinit__(self, link, longest, bint extended=True, sealed=None):
         cdef int type
-        self.link = link
+        self.version = EXTENDED if extended else BASE
+        self.link, self.sealed = link, sealed
         for type in range(256):
             self.longest[type] = min(<uint64_t>longest[type], <uint64_t>0xFFFFFFFF)
 
@@ -79,8 +85,7 @@ cdef class PeerLine:
         """
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
-    cdef bint receive(self, const char* data, size_t size, int64_t now_ms) except -1:
-        """Do so; return whether nobody else had to do anything."""
+    cdef int receive(self, const char* data, size_t size, int64_t now_ms) except -1:
         cdef size_t used
         cdef bint was_held = self.held_size > 0
         self.now_ms = now_ms
@@ -88,13 +93,25 @@ cdef class PeerLine:
         if was_held:
             self.hold(data, size)
             data, size = self.held, self.held_size
-        if not self.link.hears():
+        hears = self.link.hears()
+        if not hears and not was_held:
+            # A frame that Python has begun it gets whole, by header and rest, and no more: reads seldom end with a frame.
+            for _ in range(2):
+                used = self.link.lacking()
+                if not 0 < used < size:
+                    break
+                self.calm = False
+                self.link.receive(PyBytes_FromStringAndSize(data, used))
+                data, size = data + used, size - used
+                hears = self.link.hears()
+        if not hears:
             self.held_size = self.needed = 0
+            self.calm = False
             self.link.receive(PyBytes_FromStringAndSize(data, size))
-            return False
+            return 0
         if size < self.needed:
             self.link.note_unfinished(self.held_size, self.needed, progress=False)
-            return True
+            return 0
         self.needed = 0
         used = self.run(data, size)
         if was_held:
@@ -108,7 +125,7 @@ cdef class PeerLine:
             self.hold(data + used, size - used)
         if was_held or self.held_size:
             self.link.note_unfinished(self.held_size, self.needed, progress=True)
-        return self.calm
+        return 0
 
     cdef int hold(self, const char* data, size_t size) except -1:
         """Keep the beginning of a frame."""
@@ -134,15 +151,15 @@ cdef class PeerLine:
         cdef int taken = 0
         while at < size:
             begin = at
-            if self.link.ended:
+            if self.table is None and self.link.ended:
                 return size
             status = self.read(data + at, size - at, &frame)
-            if status == WHOLE and is_taken(frame.type) and self.take(&frame):
+            if status == WHOLE and self.is_taken(frame.type) and self.take(&frame):
                 self.taken[frame.type] += 1
                 taken += 1
                 at += frame.length
                 continue
-            if status == MORE and is_taken(frame.type):
+            if status == MORE and self.is_taken(frame.type):
                 self.needed = frame.length
                 break
             # What is for others goes there together.
@@ -151,9 +168,9 @@ cdef class PeerLine:
                 if at == size:
                     break
                 status = self.read(data + at, size - at, &frame)
-                if status != ODD and is_taken(frame.type):
+                if status != ODD and self.is_taken(frame.type):
                     break
-            if status == ODD or (status == MORE and not is_taken(frame.type)):
+            if status == ODD or (status == MORE and not self.is_taken(frame.type)):
                 at = size
             self.settle(taken, since_ns)
             taken = 0
@@ -170,8 +187,8 @@ cdef class PeerLine:
     cdef int read(self, const char* data, size_t size, Frame* frame) except -2:
         """Look at the frame that begins there; return whether it is `WHOLE`, `MORE` is to come, or it is `ODD`: its type is known but there."""
         cdef const uint8_t* at = <const uint8_t*>data
-        cdef size_t length, head = 1
-        if size < FRAME_HEAD_BYTES or hc_u32(at) != MAGIC or at[4] != EXTENDED:
+        cdef size_t length, head
+        if size < FRAME_HEAD_BYTES or hc_u32(at) != MAGIC or at[4] != self.version:
             return ODD
         frame.type = at[5]
         length = hc_u32(at + 6)
@@ -180,13 +197,14 @@ cdef class PeerLine:
         frame.length = FRAME_HEAD_BYTES + length
         if size < frame.length:
             return MORE
-        if not is_taken(frame.type):
+        if not self.is_taken(frame.type):
             # Python looks at the rest.
             return WHOLE
         if crc32_of(at + FRAME_HEAD_BYTES, length) != hc_u32(at + 10):
             return ODD
         at += FRAME_HEAD_BYTES
-        frame.flags = at[0]
+        head = self.version == EXTENDED
+        frame.flags = at[0] if head else 0
         frame.exchange = 0
         frame.hlc = frame.origin = 0
         if frame.flags & IS_NUMBERED:
@@ -203,8 +221,13 @@ cdef class PeerLine:
         frame.size = length - head
         return WHOLE
 
+    cdef inline bint is_taken(self, uint8_t type) noexcept:
+        return type == REPLICATE_DATA or (self.version == EXTENDED and (type == COMMAND or type == COMMAND_REPLY or type == RECORDS_TAKEN))
+
     cdef bint take(self, Frame* frame) except -1:
         """See to a message; False where that is for Python, and nothing was done."""
+        if self.version == BASE:
+            return take_base_set(self, frame)
         if frame.flags & ~(IS_NUMBERED | IS_REPLY | IS_STAMPED):
             return False
         if frame.type == COMMAND:
@@ -217,10 +240,24 @@ cdef class PeerLine:
             return take_records_taken(self, frame)
         return False
 
+    cdef int note_change(self, Table table) except -1:
+        """Have others hear of what a message has changed in a table, if they want to."""
+        if not (table.dirty or table.received or table.lapsed):
+            return 0
+        if self.door is not None:
+            return self.door.note_change(table, self.link)
+        # The answers leave with what that makes.
+        self.calm = False
+        self.link.changed()
+        return 0
+
     cdef int settle(self, int taken, int64_t since_ns) except -1:
         """Send the answers to what was taken, and count it."""
         cdef int type
         cdef double each
+        if self.table is not None:
+            table, self.table = self.table, None
+            self.note_change(table)
         self.send(self.calm)
         if taken:
             each = <double>(monotonic_ns() - since_ns) / taken / 1e9
@@ -264,8 +301,8 @@ cdef class PeerLine:
         self.out.size += FRAME_HEAD_BYTES + NUMBERED_BYTES + size
         return 0
 
-    def ask(self, uint32_t exchange, Bundle bundle not None, bint at_once):
-        """Send commands as a request of that number: now, or at the end of this turn of the reactor, which makes more for the peer."""
+    def ask(self, uint32_t exchange, Bundle bundle not None):
+        """Send commands as a request of that number: now, or with the changes that Python tells the peer at the end of this turn."""
         cdef bytes store = bundle.store.encode()
         cdef size_t head = PyBytes_GET_SIZE(store), size = 3 + head + bundle.out.size
         cdef uint8_t* at = self.begin(COMMAND, IS_NUMBERED, exchange, size)
@@ -273,7 +310,7 @@ cdef class PeerLine:
         memcpy(at + 3, PyBytes_AS_STRING(store), head)
         memcpy(at + 3 + head, bundle.out.at, bundle.out.size)
         self.end(size)
-        self.send(at_once)
+        self.send(bundle.post.ends_round or not bundle.writes)
 
 
 cdef bint take_command(PeerLine line, Frame* frame) except -1:
@@ -298,9 +335,8 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
         engine.run(<const char*>at + head, frame.size - head, line.now_ms, &out)
         if engine.long_texts is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.longest[COMMAND_REPLY]:
             line.answer(COMMAND_REPLY, frame.exchange, out.at, out.size)
-            changed = bool(engine.table.dirty or engine.table.lapsed)
-            desk.served(out.size, changed=changed)
-            line.calm = line.calm and not changed
+            desk.served(out.size)
+            line.note_change(engine.table)
         else:
             # Its answer may be there at once, and leaves behind those before.
             line.calm = False

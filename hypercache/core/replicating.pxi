@@ -3,13 +3,16 @@
 
 cdef enum:
     REPLICATE_DATA = 0x20
+    REPLICATE_RESPONSE = 0x21
     RECORDS_TAKEN = 0x25
+    SET_OPERATION = 1
     RECORDS_OPERATION = 6
     # Operation, lengths of the store's name, of key and value, time to live.
     REPLICATE_HEAD_BYTES = 18
 
 
 cdef object _TAKEN = ReplicateResponse(0, 0)
+cdef bytes _TAKEN_FRAME = _TAKEN.encode_frame()
 
 
 cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
@@ -30,13 +33,45 @@ cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
     if found is None:
         return False
     store, latest_ms, has_room = found
-    table = store.table
     if take_run(store, told, at + frame.size, latest_ms, has_room) >= 0:
         return False
     handler.took(line.link.peer, frame.exchange)
-    if table.received or table.dirty:
-        line.calm = False
-        line.link.changed()
+    line.note_change(store.table)
+    return True
+
+
+cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
+    """Take a SET of a base peer that is no member: it is a write of this node."""
+    cdef const uint8_t* at = frame.body
+    cdef Argument name, key, value
+    cdef uint64_t life
+    if frame.size < REPLICATE_HEAD_BYTES or at[0] != SET_OPERATION:
+        return False
+    name = Argument(<const char*>at + REPLICATE_HEAD_BYTES, at[1])
+    if frame.size != REPLICATE_HEAD_BYTES + name.size + <size_t>hc_u32(at + 2) + hc_u32(at + 6) or hc_u32(at + 6) > LONG_VALUE_BYTES:
+        return False
+    key = Argument(name.at + name.size, hc_u32(at + 2))
+    value = Argument(key.at + key.size, hc_u32(at + 6))
+    if line.table is None:
+        handler = line.link.handler_for(REPLICATE_DATA)
+        line.store = text_of(&name)
+        store = handler.store_of_stranger(line.link.peer, line.store, line.now_ms) if hasattr(handler, "store_of_stranger") else None
+        if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
+            return False
+        line.table = store.table
+    elif name.size != <size_t>len(line.store) or memcmp(name.at, PyBytes_AS_STRING(line.store), name.size):
+        return False
+    life = hc_u64(at + 10)
+    line.table.set(
+        &key,
+        &value,
+        line.now_ms + <int64_t>((life - 1) // NS_PER_MS) + 1 if life else 0,
+        slot_of(key.at, key.size),
+        hash_of(key.at, key.size),
+        0,
+    )
+    add(&line.out, PyBytes_AS_STRING(_TAKEN_FRAME), PyBytes_GET_SIZE(_TAKEN_FRAME))
+    line.answers[REPLICATE_RESPONSE] += 1
     return True
 
 

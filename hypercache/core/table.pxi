@@ -766,6 +766,20 @@ cdef class Table:
             self.let_record_go(old, younger)
         return 1 if entry == NULL else 0
 
+    cdef inline int set(self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind) except -1:
+        """Write a value that is not long under a new stamp, and note that for who must hear of it."""
+        self.clock += 1
+        if not deadline and self.overwrite(key, value, kind, slot, hashed):
+            return self.note_set(key, slot, False)
+        return self.note_set(key, slot, self.write(key.at, key.size, value.at, value.size, kind, deadline, self.clock, self.own, slot, hashed))
+
+    cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
+        if new and self.tombstones.count:
+            self.tombstones.discard(slot, text_of(key))
+        if self.dirty is not None:
+            self.dirty[text_of(key)] = 0
+        return 0
+
     cdef inline bint overwrite(self, Argument* key, Argument* value, uint32_t kind, uint32_t slot, uint64_t hashed) noexcept:
         """Write a value where one without a deadline lies that takes as much room: most writes are no more than that."""
         cdef Node* node = &self.root

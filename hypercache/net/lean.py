@@ -39,6 +39,8 @@ EVENTS_PER_TURN: Final = 512
 """How many sockets are served before timers and other readers get their turn."""
 ROUNDS_PER_TURN: Final = 4
 """How often what is put off by what was put off runs within one turn, before it has to wait for the next."""
+JOINED_SECONDS: Final = 0.005
+"""For how long turns follow one another without the real reactor, each turn of which costs as much as five requests."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """New connections that a port takes in a turn."""
 
@@ -66,6 +68,7 @@ class LeanReactor:
 
     Args:
         reactor: the real reactor.
+        alone: whether that has nothing else to serve but timers: then it waits for up to `JOINED_SECONDS` while requests come.
 
     Attributes:
         ends_turns: what is put off for no time while sockets are served runs when they all are.
@@ -75,13 +78,14 @@ class LeanReactor:
 
     ends_turns = True
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, *, alone: bool = False) -> None:
         self._reactor = reactor
+        self._alone = alone
         # It is asked for with each request: `__getattr__` would be the dearest part of that.
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
         self._epoll = select.epoll()
-        self.door = door_of(self._epoll.fileno(), getattr(reactor, "timeout", None))
+        self.door = door_of(self._epoll.fileno(), alone=alone)
         self._masks: dict[int, int] = {}
         self._sockets: dict[int, Any] = {}
         self._numbers: dict[Any, int] = {}
@@ -151,14 +155,14 @@ class LeanReactor:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
         """Call later; what waits for no time is called at the end of the turn, where there is one."""
+        if self._serving and delay < JOINED_SECONDS and self.door is not None:
+            self.door.awaited = True
         if delay or not self._serving:
             later: IDelayedCall = self._reactor.callLater(delay, callable, *args, **kw)
             return later
         seconds = self._reactor.seconds
         call = DelayedCall(seconds(), callable, args, kw, _nothing, self._rearm, seconds)
         self._put_off.append(call)
-        if self.door is not None:
-            self.door.awaited = True
         return call
 
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kw: object) -> None:  # noqa: A002
@@ -234,9 +238,22 @@ class LeanReactor:
         self.connectionLost(Failure(CONNECTION_DONE))
 
     def doRead(self) -> None:
-        """Serve the sockets that are ready, then run what was put off meanwhile."""
+        """Serve the sockets that are ready; while they keep coming, and no timer is due, go on with that."""
+        door = self.door
+        self._turn()
+        if self._alone and door is not None and door.lively:
+            end = self.seconds() + JOINED_SECONDS
+            while door.lively and not self._epoll.closed:
+                timeout = self._reactor.timeout()
+                seconds = min(end - self.seconds(), JOINED_SECONDS if timeout is None else timeout)
+                if seconds <= 0:
+                    break
+                self._turn(seconds)
+
+    def _turn(self, seconds: float = 0.0) -> None:
+        """Serve what is ready, or comes within some seconds, then run what was put off meanwhile."""
         self._serving = True
-        self._serve()
+        self._serve(seconds)
         for _ in range(ROUNDS_PER_TURN):
             calls = self._put_off
             if not calls:
@@ -250,11 +267,15 @@ class LeanReactor:
             for call in calls:
                 self._rearm(call)
 
-    def _serve(self) -> None:
+    def _serve(self, seconds: float) -> None:
         sockets: dict[int, Any] = self._sockets
         closed = self._closed
         closed.clear()
-        for number, event in self._epoll.poll(0, EVENTS_PER_TURN) if self.door is None else self.door.serve():
+        if self.door is None:
+            events = self._epoll.poll(0, EVENTS_PER_TURN)
+        else:
+            events = self.door.serve(seconds, waits=True) if seconds else self.door.serve()
+        for number, event in events:
             # One may have closed another, or itself, since the poll; its number may even be a new one's already.
             each = sockets.get(number)
             if each is None or (closed and number in closed):
@@ -355,13 +376,13 @@ class LeanReactor:
             self._epoll.unregister(number)
 
 
-def door_of(epoll: int, timeout: Callable[[], float | None] | None) -> Any:
+def door_of(epoll: int, *, alone: bool) -> Any:
     """Return what serves connections in compiled code; None where there is none."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Door
 
-    return Door(epoll, timeout)
+    return Door(epoll, JOINED_SECONDS) if alone else Door(epoll)
 
 
 def _nothing(call: DelayedCall) -> None:
@@ -375,6 +396,6 @@ def _end(each: Any, reason: Failure) -> None:
         _log.failure("a connection failed at its end")
 
 
-def lean_reactor(reactor: Any) -> Any:
-    """Return a `LeanReactor` where the platform has epoll, else the reactor itself."""
-    return LeanReactor(reactor) if hasattr(select, "epoll") else reactor
+def lean_reactor(reactor: Any, *, alone: bool = False) -> Any:
+    """Return a `LeanReactor` where the platform has epoll, else the reactor itself; so, too, where that is one."""
+    return reactor if isinstance(reactor, LeanReactor) or not hasattr(select, "epoll") else LeanReactor(reactor, alone=alone)

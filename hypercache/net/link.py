@@ -188,6 +188,7 @@ class PeerLink(SendingLink):
         self.decoder.stepwise = False
         self.decoder.authenticated = True
         self.layering.build(BASE_VERSION, None, self.factory.settings.max_frame)
+        self._take_compiled()
         self.machine.trust()
 
     def establish(self, capabilities: Capability, authentication: Any, max_frame: int) -> None:
@@ -219,9 +220,12 @@ class PeerLink(SendingLink):
         self.outgoing.streams = self.streams
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
+        self._take_compiled()
+        self.machine.trust()
+
+    def _take_compiled(self) -> None:
         if not self.layering.is_there:
             self._taking = taking_for(self, self._dispatcher.answering)
-        self.machine.trust()
 
     # Life cycle
 
@@ -387,14 +391,13 @@ class PeerLink(SendingLink):
 
     def ask_bundle(self, bundle: Any, sink: Sink, *, timeout: float) -> None:
         """Send a Command message of a `hypercache.core._compiled.Bundle`, as `ask` would."""
-        if self._taking is None or bundle.size + _BUNDLE_HEAD_BYTES > self.longest[Command.TYPE]:
+        if self._taking is None or not self.extended or bundle.size + _BUNDLE_HEAD_BYTES > self.longest[Command.TYPE]:
             self.ask(Command(bundle.resp, 0, bundle.store, bundle.commands), sink, timeout=timeout)
             return
         self.check_room()
         number = self.factory.numbers.take(1)
         self._expect(Command.TYPE, number, CommandReply.TYPE, sink, timeout)
-        # What writes has this node tell its replicas, too.
-        self._taking.line.ask(number, bundle, not bundle.writes)
+        self._taking.line.ask(number, bundle)
 
     # Pausing and ending
 

@@ -1,6 +1,6 @@
 """Frames that compiled code takes off a link, and what it asks of the link meanwhile (`hypercache/core/links.pxi`).
 
-It takes them of members alone, while nothing works on the link's frames, and leaves the others in their places to
+It takes them of members and of base peers, while nothing works on the link's frames, and leaves the others in their places to
 `PeerLink.receive`, which does the same with all.
 """
 
@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.core import COMPILED
-from hypercache.limits import PENDING_ANSWERS_MAX_COUNT
+from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.direct_send import DirectSend
 from hypercache.net.lifecycle import LinkState
 from hypercache.wire import Extension
@@ -64,7 +64,7 @@ class Taking:
         self.outgoing = link.outgoing
         self.receive = link.receive
         self.note_unfinished = link.note_unfinished
-        self.line: Any = PeerLine(self, link.decoder.limits)
+        self.line: Any = PeerLine(self, link.decoder.limits, link.extended)
         transport = link.transport
         is_socket = isinstance(transport, DirectSend) and link.factory.wall is time.time
         # What reads the socket in compiled code, too; None where there is none, or anything stands before it.
@@ -86,7 +86,14 @@ class Taking:
         """Take note that something was read; return whether its frames may be taken."""
         link = self._link
         link.last_heard = self.exchanges.now = self._factory.clock.seconds()
-        return link.member and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
+        # A base peer's answers leave in their order, and its faults count until a sound frame is decoded.
+        may = link.member if link.extended else not (self._answering.pending or self._decoder.has_faults)
+        return may and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
+
+    def lacking(self) -> int:
+        """Return how many bytes are missing of a frame that was begun elsewhere, or of its header; 0 where none was."""
+        held = self._decoder.pending_bytes
+        return held and (self._decoder.awaited_bytes or HEADER_BYTES) - held
 
     @property
     def ended(self) -> bool:

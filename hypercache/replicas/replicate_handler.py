@@ -61,6 +61,13 @@ class ReplicateHandler:
             return None
         return None if isinstance(found, ReplicateResponse) else found
 
+    def store_of_stranger(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
+        """Return where compiled code puts a base peer's SETs, as `Applier.open_unbounded`; None where they are for `handle`."""
+        try:
+            return None if link.member else self._applier.open_unbounded(str(name, "utf-8"), now_ms)
+        except UnicodeDecodeError:
+            return None
+
     def took(self, link: PeerLink, exchange: int) -> None:
         """Have a message answered whose records are in their store by now."""
         assert self._joint is not None

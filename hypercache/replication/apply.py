@@ -225,6 +225,11 @@ class Applier:
         has_room = None if keyspace.has_much_room(store, 2 * size) else keyspace.has_room_for_copy
         return store, now_ms + self._skew_max_ms, has_room
 
+    def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
+        """Return a store that takes any number of writes without a look at its memory; None where it does not."""
+        store = self._open(name, now_ms)
+        return None if isinstance(store, ReplicateResponse) or self._keyspace.maxmemory or store.maxmemory else store
+
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
         """Return the store that takes records by the hundred; the answer where it does not."""
         keyspace = self._keyspace

@@ -173,18 +173,11 @@ class _Desk:
         self._serving = True
         return self.answer(self.engine.feed(commands, self.handler.now_ms()))
 
-    def served(self, size: int, *, changed: bool) -> None:
-        """Hear that compiled code has run all commands, and answered.
-
-        Args:
-            size: how long the replies are, in bytes.
-            changed: whether somebody may have to hear of what they did.
-        """
+    def served(self, size: int) -> None:
+        """Hear that compiled code has run all commands, and answered with so many bytes."""
         if size > LARGE_REPLY_BYTES:
             self.handler.room.spent(size)
         self.handler.done_with(self)
-        if changed:
-            self.handler.changed()
 
     def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
         """Return the answer to commands of which these are the first replies, or when it will be there."""

@@ -122,6 +122,11 @@ class Decoder:
         """How long the unfinished frame will be, header and all; 0 where none is begun (a header counts once it is whole)."""
         return self._needed if self._held and self._needed > HEADER_BYTES else 0
 
+    @property
+    def has_faults(self) -> bool:
+        """Whether there were errors, or garbage, since the last sound frame."""
+        return bool(self._errors or self._resync_bytes)
+
     def feed(self, data: bytes) -> list[Event]:
         """Decode what was read; return all events, in order. `Broken` is the last that ever comes."""
         events: list[Event] = []

@@ -33,8 +33,8 @@ class Served:
 
         self.node = EngineClient()
         self.epoll = select.epoll()
-        self.door = Door(self.epoll.fileno(), lambda: self.next_timer)
-        self.next_timer: float | None = 0.0
+        self.door = Door(self.epoll.fileno())
+        self.tellings = 0
         self.sockets: list[socket.socket] = []
         self.sessions: dict[socket.socket, Session] = {}
         self.numbers: dict[socket.socket, int] = {}
@@ -66,6 +66,9 @@ class Served:
 
     def served(self, rest: bytes) -> None:
         pytest.fail("all replies fit into the sockets")
+
+    def changed(self) -> None:
+        self.tellings += 1
 
     def failed(self, error: Exception) -> None:
         raise error
@@ -167,21 +170,38 @@ def test_replies_that_a_socket_does_not_take_are_left_to_its_protocol(served: Se
     assert served.door.serve() == [(served.numbers[client], select.EPOLLIN)]
 
 
-@pytest.mark.parametrize(
-    ("next_timer", "awaited", "rounds"), [(0.0, False, 1), (None, False, 5), (60.0, False, 5), (None, True, 1)]
-)
-def test_a_turn_goes_on_for_a_while_unless_something_is_due(
-    served: Served, next_timer: float | None, awaited: bool, rounds: int
-) -> None:
+def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
+    """Return a client that asks again whenever it is served, which takes 2 ms."""
     client = served.connect()
 
-    def take_a_turns_time_and_ask_again() -> None:
+    def ask_again() -> None:
         time.sleep(0.002)
-        served.door.awaited = awaited
-        client.sendall(ACT)
+        act()
+        client.sendall(asked + ACT)
 
-    served.next_timer = next_timer
-    served.when_published(take_a_turns_time_and_ask_again)
-    client.sendall(ACT)
-    served.door.serve()
-    assert counted(client) == rounds
+    served.when_published(ask_again)
+    client.sendall(asked + ACT)
+    return client
+
+
+def test_a_turn_lasts_as_long_as_it_may(served: Served) -> None:
+    client = ask_for_ever(served, b"")
+    began = time.monotonic()
+    served.door.serve(0.05)
+    assert time.monotonic() - began >= 0.05
+    assert counted(client) <= 26
+
+
+def test_a_turn_is_short_where_something_was_put_off_to_its_end(served: Served) -> None:
+    client = ask_for_ever(served, b"", lambda: setattr(served.door, "awaited", True))
+    served.door.serve(60)
+    assert counted(client) == 1
+
+
+def test_changes_are_told_once_at_the_end_of_a_turn_which_they_make_short(served: Served) -> None:
+    served.node.keyspace.start_journals(lambda _: None)
+    client = ask_for_ever(served, request("set", "a", 1))
+    served.connect().sendall(request("set", "b", 1))
+    for turns in (1, 2):
+        served.door.serve(60)
+        assert (counted(client), served.tellings) == (1, turns)
