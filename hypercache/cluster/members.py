@@ -25,6 +25,7 @@ CAPABILITIES: Final = (
     | Capability.USERS
     | Capability.ORDERED_SLOTS
     | Capability.JOINT_ANSWERS
+    | Capability.SEALS
 )
 """What every node of this release can do; compression and TLS are settings."""
 

@@ -59,12 +59,12 @@ class Layering:
             layer = each.layer(view)
             if layer is not None:
                 layers.append(layer)
+        if keys is not None:
+            # Frames of the other version would pass by the layers, unsigned (wire-protocol.md, section 3).
+            link.decoder.only_version = version
         if layers:
             self._stack = Stack(layers, write=self._out_at_bottom, handle=link.out_of_layers)
             link.decoder.raw_version = version
-            if keys is not None:
-                # Frames of the other version would pass by the layers, unsigned (wire-protocol.md, section 3).
-                link.decoder.only_version = version
             if link.extended:
                 link.outgoing.encode = self._encode
 

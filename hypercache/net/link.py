@@ -33,6 +33,7 @@ from hypercache.net.unfinished import Unfinished
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
 from hypercache.wire.messages import Command, CommandReply
+from hypercache.wire.seals import Sealer, Unsealer
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
@@ -119,6 +120,8 @@ class PeerLink(SendingLink):
         self._dispatcher = Dispatcher(self)
         # Takes frames first; None while none may be.
         self._taking: Taking | None = None
+        # Verifies what is read before anything else sees it; None where there are no seals.
+        self._unsealer: Unsealer | None = None
 
     # Becoming a link
 
@@ -220,6 +223,9 @@ class PeerLink(SendingLink):
         self.outgoing.streams = self.streams
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
+        if keys is not None and capabilities & Capability.SEALS:
+            self.outgoing.seal_by(Sealer(keys[0], max_frame).seal)
+            self._unsealer = Unsealer(keys[1], max_frame)
         self._take_compiled()
         self.machine.trust()
 
@@ -327,10 +333,24 @@ class PeerLink(SendingLink):
 
     def dataReceived(self, data: bytes) -> None:
         """Handle everything that one read completes, in compiled code where that can."""
+        unsealer = self._unsealer
+        if unsealer is not None:
+            data = unsealer.open(data)
         if self._taking is None:
             self.receive(data)
         elif not self.ended:
             self._taking.feed(data)
+        unsealer = self._unsealer
+        if unsealer is not None and not self.ended:
+            if unsealer.fault is not None:
+                self.layers_failed(unsealer.fault)
+            elif unsealer.held or self._unfinished.held:
+                self.note_unfinished(self.decoder.pending_bytes, self.decoder.awaited_bytes, progress=bool(data))
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether what is read must be verified by its seals, which `dataReceived` does."""
+        return self._unsealer is not None
 
     def receive(self, data: bytes) -> None:
         """Handle everything that some bytes complete, and write all answers at once."""
@@ -357,7 +377,7 @@ class PeerLink(SendingLink):
         try:
             self._dispatcher.dispatch(arrived, now_ms)
             while decoder.stopped and not self.ended:
-                arrived = decoder.feed(b"")
+                arrived = decoder.feed(b"" if self._unsealer is None else self._unsealer.open(decoder.take_back()))
                 self._dispatcher.dispatch(arrived, now_ms)
             factory.before_answers()
         finally:
@@ -374,6 +394,8 @@ class PeerLink(SendingLink):
 
     def note_unfinished(self, held: int, awaited: int, *, progress: bool) -> None:
         """Take note of what is held of a frame, as `hypercache.net.unfinished.Unfinished`; where all is too much, end the link."""
+        if self._unsealer is not None and self._unsealer.held:
+            held, awaited = held + len(self._unsealer.held), self._unsealer.awaited_bytes
         self._unfinished.note(self.last_heard, held, awaited, progress=progress)
         if self._unfinished.exceeds_budget():
             self._unfinished.release()

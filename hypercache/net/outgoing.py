@@ -119,6 +119,7 @@ class Outgoing:
         "_open",
         "_patience",
         "_scheduled",
+        "_seal",
         "_told_full",
         "_transport",
         "_turn_bytes",
@@ -161,6 +162,7 @@ class Outgoing:
         # What was put into `frames` since they were written.
         self._turn_bytes = 0
         self._transport = transport
+        self._seal: Callable[[bytes], bytes] | None = None
         self._clock = clock
         self._address = address
         self._on_room = on_room
@@ -207,7 +209,7 @@ class Outgoing:
         if not self._open:
             return
         if at_once and self.writable and not (self.frames or self._urgent or self._waiting or self._writing):
-            self._transport.write(frames)
+            self._send(frames)
             return
         self.frames.append(frames)
         if at_once:
@@ -256,7 +258,15 @@ class Outgoing:
     def write_now(self, data: bytes) -> None:
         """Write what a layer had held back."""
         if self._open:
-            self._transport.write(data)
+            self._send(data)
+
+    def seal_by(self, seal: Callable[[bytes], bytes]) -> None:
+        """Write what there is, which is of the handshake; each write from now on is what ``seal`` makes of it."""
+        self.settle()
+        self._seal = seal
+
+    def _send(self, data: bytes) -> None:
+        self._transport.write(data if self._seal is None else self._seal(data))
 
     def close(self) -> None:
         """Close the connection when everything is sent, but for a peer that does not read without waiting for ever."""
@@ -389,7 +399,7 @@ class Outgoing:
             self.abort()
             return
         if data and self._open:
-            self._transport.write(data)
+            self._send(data)
 
     # IPushProducer, towards the transport
 

@@ -64,7 +64,7 @@ class Taking:
         self.outgoing = link.outgoing
         self.receive = link.receive
         self.note_unfinished = link.note_unfinished
-        self.line: Any = PeerLine(self, link.decoder.limits, link.extended)
+        self.line: Any = PeerLine(self, link.decoder.limits, link.extended, link.dataReceived if link.is_sealed else None)
         transport = link.transport
         is_socket = isinstance(transport, DirectSend) and link.factory.wall is time.time
         # What reads the socket in compiled code, too; None where there is none, or anything stands before it.

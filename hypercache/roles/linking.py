@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     Handle = Callable[[PeerContext, Any], Any]
 
-_CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING
+_CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING | Capability.SEALS
 
 
 class Listening:

@@ -73,6 +73,8 @@ class Capability(IntFlag):
     """It knows rings in which the slots lie in their order."""
     JOINT_ANSWERS = 1 << 11
     """It takes one RecordsTaken for several ReplicateData."""
+    SEALS = 1 << 12
+    """Where frames are signed, it takes one Seal for all of a write."""
 
 
 class CommandFlag(IntFlag):

@@ -127,6 +127,11 @@ class Decoder:
         """Whether there were errors, or garbage, since the last sound frame."""
         return bool(self._errors or self._resync_bytes)
 
+    def take_back(self) -> bytes:
+        """Return what is held, and forget it: behind the handshake it may have to be verified first."""
+        held, self._held = bytes(self._held), bytearray()
+        return held
+
     def feed(self, data: bytes) -> list[Event]:
         """Decode what was read; return all events, in order. `Broken` is the last that ever comes."""
         events: list[Event] = []

@@ -134,7 +134,8 @@ async def test_three_nodes_exchange_messages_with_every_layer_on(nodes: Nodes, l
     for node in made:
         for link in node.membership.links():
             assert link.secure
-            assert len(link.layering._stack or ()) == 3
+            assert link.is_sealed
+            assert len(link.layering._stack or ()) == 2
     await exchange(made, count, traced=True)
     assert not [line for line in log if "Traceback" in line]
 
@@ -152,8 +153,9 @@ OFF = {
 @pytest_twisted.ensureDeferred
 async def test_three_nodes_exchange_messages_with_a_layer_off(nodes: Nodes, off: str) -> None:
     made = await three(nodes, *OFF.get(off, ()), tls=off != "tls")
-    layers = {"all": 0, "tls": 3, "tracing": 3}.get(off, 2)
+    layers = {"all": 0, "compression": 1, "rate": 1}.get(off, 2)
     for node in made:
         for link in node.membership.links():
             assert len(link.layering._stack or ()) == layers
+            assert link.is_sealed == (off not in ("signing", "all"))
     await exchange(made, MESSAGES, traced=off not in ("tracing", "all"))

@@ -197,7 +197,7 @@ async def test_a_node_that_shuts_down_is_gone_soon_although_others_go_on_writing
 
     writing = LoopingCall(write)
     writing.start(0.001)
-    await until(lambda: len(one.of(ReplicateData)) > 1000)
+    await until(lambda: one.link_to(two).factory.metrics.meter(ReplicateData.TYPE).received > 1000)
     clock: Any = reactor
     began = clock.seconds()
     over: list[Any] = []

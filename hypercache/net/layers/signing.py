@@ -54,12 +54,12 @@ class SigningFactory:
     base_peers = False
 
     def layer(self, link: LinkView) -> SigningLayer | None:
-        """Return the layer of a link, None if there are no keys. Raises AuthenticationError if a side cannot sign."""
+        """Return a link's layer; None if there are no keys, or it has seals. Raises AuthenticationError if a side cannot sign."""
         if link.keys is None:
             return None
         if not link.capabilities & Capability.SIGNING:
             raise AuthenticationError("there are session keys, but not both sides can sign")
-        return SigningLayer(*link.keys)
+        return None if link.capabilities & Capability.SEALS else SigningLayer(*link.keys)
 
 
 class SigningLayer(FrameLayer):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from hypercache.limits import SIGNATURE_BYTES
 from hypercache.wire.kinds import fixed, length, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
@@ -129,6 +130,15 @@ class SchemaResponse(Message, frozen=True, gc=False):
     TYPE = 0x09
     PARTS = (length("schema", 4), text("schema"))
     schema: str
+
+
+class Seal(Message, frozen=True, gc=False):
+    """The signature of the frames behind it, which have so many bytes together."""
+
+    TYPE = 0x0A
+    PARTS = (u32("covered"), fixed("signature", SIGNATURE_BYTES))
+    covered: int
+    signature: bytes
 
 
 class GenericError(Message, frozen=True, gc=False):

@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from hypercache.limits import HEADER_BYTES
 from hypercache.net.auth.credentials import Keyring, NodeCredential
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.layers.signing import SigningFactory
-from hypercache.wire.extension import SIGNED
-from hypercache.wire.header import EXTENDED_VERSION
+from hypercache.wire.messages import Seal
+from hypercache.wire.seals import SEAL_BYTES
 from tests.cluster.network import EPOCH_SECONDS, Network, Node
+from tests.links.pair import frames_of, messages_of
 from tests.net.auth.handshakes import key
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SKEW = 20.0
 
@@ -33,14 +28,6 @@ def keyed(net: Network, number: int, keys: list[NodeCredential], join: tuple[Nod
     node.peers.layers = [SigningFactory()]
     node.membership.provider = SharedKeyProvider(lambda: Keyring(keys), node.identity.node_id, node.wall, skew=SKEW)
     return node
-
-
-def frames_of(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield version and payload of sound frames."""
-    while data:
-        end = HEADER_BYTES + int.from_bytes(data[6:10], "big")
-        yield data[4], data[HEADER_BYTES:end]
-        data = data[end:]
 
 
 def test_nodes_with_one_key_link_and_sign(net: Network) -> None:
@@ -61,9 +48,11 @@ def test_nodes_with_one_key_link_and_sign(net: Network) -> None:
     two.store().put(b"k", b"v")
     net.run(1)
     assert one.store().get(b"k") == b"v"
-    frames = list(frames_of(b"".join(sent)))
-    assert len(frames) > 2
-    assert all(version == EXTENDED_VERSION and payload[0] & SIGNED for version, payload in frames)
+    assert len(sent) > 2
+    for written in sent:
+        seal, *covered = messages_of(frames_of(written))
+        assert (type(seal), seal.covered) == (Seal, len(written) - SEAL_BYTES)
+        assert covered
 
 
 @pytest.mark.parametrize(
