@@ -5,9 +5,13 @@ What counts is the processor's time of all processes together, from the first re
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
+import tempfile
 import time
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
@@ -15,22 +19,26 @@ import click
 
 from benchmarks import load
 from benchmarks.clusters import cluster
-from benchmarks.processes import free_port, redis_server, wait_for
+from benchmarks.processes import free_port, proxy, redis_server, wait_for
 from benchmarks.report import Figure
 from benchmarks.requests import WITH_VALUES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from benchmarks.processes import Server
 
-_REQUESTS: Final = {1: 15_000, 16: 80_000, 100: 200_000}
+    _Asked = tuple[Sequence[Server], Callable[..., None]]
+    """Servers, and how they are asked."""
+
+_REQUESTS: Final = {1: 30_000, 16: 160_000, 100: 400_000}
 _KEYS_COUNT: Final = 20_000
 _COPIES_COUNT: Final = 3
 # Who has used no more than that of a core for so long has nothing more to write.
 _REST_SECONDS: Final = 0.3
 _REST_CPU_SHARE: Final = 0.2
 _REST_MAX_SECONDS: Final = 20.0
+_IDLE_SECONDS: Final = 10.0
 _REQUESTS_OF: Final = {"SET": WITH_VALUES, "GET": "GET KEY"}
 
 
@@ -41,33 +49,50 @@ def run(rounds: int, quick: bool) -> list[Figure]:
         rounds: the medians of so many count.
         quick: a tenth of the requests.
     """
-    figures: list[Figure] = []
-    with ExitStack() as stack:
-        nodes = stack.enter_context(cluster(_COPIES_COUNT)).nodes
-        replicated = stack.enter_context(_redis_with_replicas())
-        redis_cluster = stack.enter_context(_redis_cluster())
+    share = 10 if quick else 1
+    with cluster(_COPIES_COUNT) as ours, _redis_with_replicas() as replicated:
+        nodes = ours.nodes
         for servers in (nodes, replicated):
-            load.ask(servers[0], WITH_VALUES, _KEYS_COUNT, keys=_KEYS_COUNT)
-        _ask_cluster(nodes, "SET", 16, _KEYS_COUNT)
-        _ask_cluster(redis_cluster, "SET", 16, _KEYS_COUNT)
-        parts: tuple[tuple[str, str, Callable[..., None], Sequence[Server]], ...] = (
-            ("SET", "one node asked", _ask_one, replicated),
-            ("GET", "one node asked", _ask_one, replicated),
-            ("SET", "cluster clients", _ask_cluster, replicated),
-            ("GET", "cluster clients", _ask_cluster, redis_cluster),
-        )
-        for command, how, ask, peers in parts:
-            for depth, count in _REQUESTS.items():
-                asked = count // (10 if quick else 1)
-                # Clients of a cluster ask a server that is none as any other.
-                theirs = ask if peers is redis_cluster else _ask_one
-                costs = [
-                    (_cost(nodes, ask, command, depth, asked), _cost(peers, theirs, command, depth, asked)) for _ in range(rounds)
-                ]
-                ours, peer = (median(each) for each in zip(*costs, strict=True))
-                figures.append(Figure(f"{command}, {how}", {"hypercache": ours, "redis-server": peer}, f"-P {depth}"))
-                click.echo(f"{figures[-1].what} -P {depth}: {figures[-1]}", err=True)
+            _fill(servers)
+
+        def compared(how: str, own: _Asked, peer: _Asked, commands: Iterable[str] = _REQUESTS_OF) -> list[Figure]:
+            return [_figure(f"{each}, {how}", own, peer, each, depth, rounds, share) for each in commands for depth in _REQUESTS]
+
+        figures = compared("one node asked", (nodes, _ask_one), (replicated, _ask_one))
+        with _redis_cluster() as redis_cluster:
+            for servers in (nodes, redis_cluster):
+                _ask_cluster(servers, "SET", 16, _KEYS_COUNT)
+            # Clients of a cluster ask a server that is none as any other.
+            figures += compared("cluster clients", (nodes, _ask_cluster), (replicated, _ask_one), ["SET"])
+            figures += compared("cluster clients", (nodes, _ask_cluster), (redis_cluster, _ask_cluster), ["GET"])
+            figures.append(_idle(nodes, redis_cluster, _IDLE_SECONDS / share))
+        with _signed_cluster() as signed:
+            _fill(signed)
+            figures += compared("signed links against plain ones", (signed, _ask_one), (nodes, _ask_one))
+        with proxy(nodes[0]) as front:
+            # Nothing else is pinned.
+            os.sched_setaffinity(front.pid, os.sched_getaffinity(0))
+            figures += compared("through a proxy", ([front, *nodes], _ask_one), (replicated, _ask_one))
     return figures
+
+
+def _fill(servers: Sequence[Server]) -> None:
+    load.ask(servers[0], WITH_VALUES, _KEYS_COUNT, keys=_KEYS_COUNT)
+
+
+def _figure(what: str, own: _Asked, peer: _Asked, command: str, depth: int, rounds: int, share: int) -> Figure:
+    costs = [[_cost(*each, command, depth, _REQUESTS[depth] // share) for each in (own, peer)] for _ in range(rounds)]
+    ours, theirs = (median(each) for each in zip(*costs, strict=True))
+    figure = Figure(what, {"hypercache": ours, "peer": theirs}, f"-P {depth}")
+    click.echo(f"{what} -P {depth}: {figure}", err=True)
+    return figure
+
+
+def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> Figure:
+    before = _spent(nodes), _spent(peers)
+    time.sleep(seconds)
+    ours, theirs = ((_spent(each) - spent) / seconds / len(each) * 100 for each, spent in zip((nodes, peers), before, strict=True))
+    return Figure("a node that nobody asks, % of a core", {"hypercache": ours, "peer": theirs})
 
 
 def _cost(servers: Sequence[Server], ask: Callable[..., None], command: str, depth: int, count: int) -> float:
@@ -101,6 +126,16 @@ def _rest(servers: Sequence[Server]) -> None:
         if after - before < _REST_SECONDS * _REST_CPU_SHARE:
             break
         before = after
+
+
+@contextmanager
+def _signed_cluster() -> Iterator[Sequence[Server]]:
+    """Run nodes that sign what they send each other."""
+    with tempfile.TemporaryDirectory() as directory:
+        keys = Path(directory) / "keys"
+        subprocess.run([Path(sys.executable).with_name("hypercache"), "keygen", keys], check=True, stdout=subprocess.DEVNULL)
+        with cluster(_COPIES_COUNT, "security.auth=hmac", f"security.key_file={keys}") as signed:
+            yield signed.nodes
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from benchmarks.report import Row
 from hypercache.limits import HEADER_BYTES
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
-WANTED_PER_SECOND = 300_000
+WANTED = 3.0
 _WINDOW = 20_000
 _ANSWER_BYTES = HEADER_BYTES + len(ReplicateResponse(0, 0).encode_payload())
 
@@ -32,10 +32,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
             own.append(_applied_per_second(ours.cluster_port, b"".join(frames), messages // _WINDOW))
             os.sched_setaffinity(0, mask)
             theirs.append(load.ask(redis, "SET KEY VALUE", messages, depth=64, connections=1).per_second)
-    return [
-        Row("ReplicateData applied and acknowledged/s", median(own), median(theirs), median(own) / median(theirs), None),
-        Row("… of the 300,000 a second that are wanted", median(own), WANTED_PER_SECOND, median(own) / WANTED_PER_SECOND, 1.0),
-    ]
+    return [Row("ReplicateData applied and acknowledged/s", median(own), median(theirs), median(own) / median(theirs), WANTED)]
 
 
 def _applied_per_second(port: int, batch: bytes, batches: int) -> float:
