@@ -33,10 +33,7 @@ def parse_address(text: str, *, lowest_port: int = 1) -> tuple[str, int]:
 def advertised_address(setting: str, port: int, what: str) -> str:
     """Return where others are told to reach a port, as text.
 
-    Args:
-        setting: as the operator wrote it: HOST:PORT, or HOST alone for the port that is listened on.
-        port: the port that is listened on.
-        what: the setting's name, for the error.
+    ``setting`` is HOST:PORT, or HOST alone for the ``port`` that is listened on; ``what`` is its name, for the error.
 
     Raises:
         ConfigurationError: it is nothing of that, or no place that anybody could connect to.

@@ -31,9 +31,6 @@ _log = Logger()
 class Answering:
     """The answers of one link.
 
-    Args:
-        link: the link.
-
     Attributes:
         turns: the answers to a base peer that wait for one that is not ready.
         last_payload_of, last_payload: the answer to an extended peer that was encoded last, and its payload.
@@ -90,13 +87,7 @@ class Answering:
     # Extended peers
 
     def reply(self, answer: Message, message_type: int, extension: Extension) -> None:
-        """Send an answer to an extended peer; an error in its place where it is no message, or the peer would not take it.
-
-        Args:
-            answer: the answer.
-            message_type: the request's.
-            extension: the request's.
-        """
+        """Send an answer to an extended peer; an error in its place where it is no message, or the peer would not take it."""
         link, exchange = self._link, extension.exchange
         try:
             payload = answer.encode_payload()
@@ -128,14 +119,7 @@ class Answering:
         return 0
 
     def reply_later(self, answer: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None) -> None:
-        """Send an answer to an extended peer when it is ready.
-
-        Args:
-            answer: fires with it.
-            message_type: the request's.
-            extension: the request's.
-            done: called when the request is dealt with; None where nobody wants to know.
-        """
+        """Send an answer to an extended peer when it is ready. ``done`` is called when the request is dealt with."""
         self._later += 1
         started = time.perf_counter()
 

@@ -302,8 +302,7 @@ class ClientProtocol(Protocol):
     def finish(self, stall: float | None = None) -> None:
         """Close the connection when all replies went out: the node shuts down, or no command came for too long.
 
-        Args:
-            stall: seconds for which the client may read nothing of them; None for as many as usual.
+        The client may read nothing of them for ``stall`` seconds; None for as many as usual.
         """
         if stall is not None:
             self._replies.hurry(stall)
@@ -328,12 +327,6 @@ class ClientProtocol(Protocol):
 
 class ClientFactory(Factory):
     """The clients of a node: `hypercache.resp.contracts.Clients` for the commands.
-
-    Args:
-        table: the commands.
-        limits: what bounds a client.
-        clock: the reactor, for time-outs.
-        wall: returns Unix seconds.
 
     Attributes:
         server: what commands know of the node; set once it is wired.

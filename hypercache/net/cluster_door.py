@@ -13,11 +13,7 @@ if TYPE_CHECKING:
 
 
 class ClusterDoor(Factory):
-    """Has clients answered by what this node is the primary of, and sent elsewhere for the rest (`Session.clustered`).
-
-    Args:
-        clients: the node's clients.
-    """
+    """Has clients answered by what this node is the primary of, and sent elsewhere for the rest (`Session.clustered`)."""
 
     noisy = False
 

@@ -67,11 +67,7 @@ class DirectConnector(tcp.Connector):
 
 
 class Direct:
-    """Stands in for a reactor when connections are made; what it has no part in goes to the real one.
-
-    Args:
-        reactor: the real reactor.
-    """
+    """Stands in for a reactor when connections are made; what it has no part in goes to the real one."""
 
     def __init__(self, reactor: PosixReactorBase) -> None:
         self._reactor = reactor

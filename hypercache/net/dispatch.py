@@ -34,9 +34,6 @@ _TAKE_NO_TURN: Final = frozenset((ErrorCode.INVALID_VERSION, ErrorCode.CHECKSUM_
 class Dispatcher:
     """Handles what one link receives.
 
-    Args:
-        link: the link.
-
     Attributes:
         answering: its answers.
     """
@@ -61,12 +58,7 @@ class Dispatcher:
         return self.answering.pending
 
     def dispatch(self, arrived: list[Any], now_ms: int) -> None:
-        """Handle the events of one read, until the link ends.
-
-        Args:
-            arrived: the events.
-            now_ms: when they were read, Unix milliseconds.
-        """
+        """Handle the events of one read, until the link ends."""
         self._now_ms = now_ms
         link = self._link
         place = 0

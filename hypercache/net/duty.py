@@ -37,7 +37,6 @@ class Duty:
 
     Args:
         work: does it; where it returns a Deferred, the next time is not before that has fired.
-        clock: the reactor.
     """
 
     def __init__(self, work: Callable[[], Any], clock: Any) -> None:
@@ -54,12 +53,7 @@ class Duty:
         self.running = False  # whether it has begun, and was not stopped
 
     def start(self, interval: float, *, now: bool = True) -> None:
-        """Begin, unless it has begun already.
-
-        Args:
-            interval: seconds between two times, above 0.
-            now: whether the first time is now, and not an interval later.
-        """
+        """Begin, unless it has begun already. ``interval`` is in seconds; with ``now`` the first time is not an interval later."""
         if self.running:
             return
         self.running = True

@@ -19,11 +19,7 @@ _WAYS: Final = "write a port, HOST:PORT, a Twisted endpoint string such as tcp:6
 
 
 def endpoint_string(setting: str, what: str) -> str | None:
-    """Return a Twisted endpoint string, None where the port is off.
-
-    Args:
-        setting: as the operator wrote it.
-        what: the setting's name, for the error.
+    """Return a Twisted endpoint string, None where the port is off. ``what`` is the setting's name, for the error.
 
     Raises:
         ConfigurationError: it is nothing of that.
@@ -61,10 +57,7 @@ def _tcp(text: str, host: str, port: str, complaint: str) -> str:
 def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
     """Return where a port listens as an `IStreamServerEndpoint`, None where it is off.
 
-    Args:
-        setting: as the operator wrote it.
-        what: the setting's name, for the error.
-        reactor: opens it.
+    ``what`` is the setting's name, for the error.
 
     Raises:
         ConfigurationError: Twisted knows no such place.

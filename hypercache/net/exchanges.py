@@ -147,12 +147,7 @@ class Exchanges:
         return number in self._numbered
 
     def prolong(self, number: int, deadline: float) -> None:
-        """Wait longer for an answer that has begun to arrive.
-
-        Args:
-            number: the request's.
-            deadline: until when at least, by the reactor's clock.
-        """
+        """Wait longer for an answer that has begun to arrive. ``deadline`` is by the reactor's clock."""
         run = self._numbered.get(number)
         if run is not None and run.deadline < deadline:
             run.deadline = deadline
@@ -243,11 +238,7 @@ class Exchanges:
         return len(late)
 
     def fail(self, error: RequestError) -> None:
-        """Tell everybody who waits that no answer comes, and let nobody wait any more: the link is lost.
-
-        Args:
-            error: what each is told.
-        """
+        """Tell everybody who waits that no answer comes, and let nobody wait any more: the link is lost."""
         self._end(str(error), lambda run: error)
 
     def _end(self, reason: str, error_for: Callable[[_Run], RequestError]) -> None:

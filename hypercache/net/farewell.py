@@ -15,11 +15,7 @@ _REASON_MAX_CHARACTERS = 63
 
 
 class Farewell:
-    """The end of one link. It may take `LINK_LINGER_SECONDS`, which is how long the state CLOSING lasts.
-
-    Args:
-        link: the link.
-    """
+    """The end of one link. It may take `LINK_LINGER_SECONDS`, which is how long the state CLOSING lasts."""
 
     __slots__ = ("_heard", "_link", "_said")
 
@@ -34,12 +30,7 @@ class Farewell:
         return self._said or self._heard
 
     def begin(self, code: int, reason: str) -> None:
-        """Say Goodbye.
-
-        Args:
-            code: an error code that tells why, or 0.
-            reason: the same in words.
-        """
+        """Say Goodbye. ``code`` is an error code that tells why, or 0."""
         link = self._link
         if self.begun:
             return

@@ -20,8 +20,6 @@ class FileWatch:
     files as the first did.
 
     Args:
-        paths: the files.
-        clock: the reactor.
         interval: seconds between two looks.
         changed: is called when the files have changed and rest; returns whether it took them, else it is called at each look.
     """

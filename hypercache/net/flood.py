@@ -14,8 +14,6 @@ class FloodGate:
     """Lets `REPORTS_MAX_COUNT` reports into the log within `REPORTS_SECONDS`, and then one that says that more are left out.
 
     Args:
-        log: the log.
-        clock: the reactor.
         what: names the failures, for that last report: ``TLS failures of cluster_tls``.
     """
 
@@ -29,12 +27,7 @@ class FloodGate:
         self._end: float = 0.0
 
     def error(self, text: str, /, **values: Any) -> None:
-        """Log an error, unless there are too many.
-
-        Args:
-            text: as of a `Logger`.
-            values: what its fields stand for.
-        """
+        """Log an error, unless there are too many."""
         if self._admits():
             self._log.error(text, **values)
 

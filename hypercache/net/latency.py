@@ -91,11 +91,7 @@ class Latency:
         return self._slowest
 
     def cumulative(self, bounds: tuple[float, ...]) -> list[int]:
-        """Return how many were not longer than each bound.
-
-        Args:
-            bounds: some of `BOUNDS_SECONDS`, ascending.
-        """
+        """Return how many were not longer than each bound. These are some of `BOUNDS_SECONDS`, ascending."""
         counts = self.counts
         found: list[int] = []
         passed = begin = 0

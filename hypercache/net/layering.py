@@ -13,11 +13,7 @@ if TYPE_CHECKING:
 
 
 class Layering:
-    """The layers of one link; none until it is established, and none where no layer is for it.
-
-    Args:
-        link: the link.
-    """
+    """The layers of one link; none until it is established, and none where no layer is for it."""
 
     __slots__ = ("_collected", "_link", "_stack")
 

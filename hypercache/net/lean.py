@@ -67,7 +67,6 @@ class LeanReactor:
     """Stands in for a reactor; what it has no part in goes to the real one.
 
     Args:
-        reactor: the real reactor.
         alone: whether that has nothing else to serve but timers: then it waits for up to `JOINED_SECONDS` while requests come.
 
     Attributes:

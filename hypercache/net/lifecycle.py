@@ -109,11 +109,7 @@ _machine: Final = _build()
 
 
 def life_cycle(link: Entered) -> LifeCycle:
-    """Return the machine of one link, in state DISCONNECTED.
-
-    Args:
-        link: is told of each state that follows.
-    """
+    """Return the machine of one link, in state DISCONNECTED."""
     return _machine(_Core(link.entered))
 
 

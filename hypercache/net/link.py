@@ -65,10 +65,6 @@ class Meant(msgspec.Struct, frozen=True):
 class PeerLink(SendingLink):
     """One link to a peer.
 
-    Args:
-        factory: what all links share.
-        dialled: whether this side opened the connection.
-
     Attributes:
         machine: its life cycle.
         secure: it runs over TLS.
@@ -465,8 +461,7 @@ class PeerLink(SendingLink):
     def silence(self, now: float) -> float:
         """Return for how long nothing was heard though it would have been, and nothing long was taken by the peer, in seconds.
 
-        Args:
-            now: by the reactor's clock.
+        ``now`` is by the reactor's clock.
         """
         if self._pauses or not (self._reading or self.ended or self.outgoing.crowded):
             # It is this side that does not read: answers of its own are not ready.
@@ -494,9 +489,7 @@ class PeerLink(SendingLink):
     def check_time(self, now: float, wall: float) -> None:
         """Do what is due: end what takes too long, replace what ends soon.
 
-        Args:
-            now: by the reactor's clock.
-            wall: Unix seconds.
+        ``now`` is by the reactor's clock, ``wall`` in Unix seconds.
         """
         if self._reading and self._unfinished.is_late(now):
             self.lose("a frame was not whole in time")

@@ -74,11 +74,7 @@ class Meter:
 
 
 class MessageMetrics(LinkCounters):
-    """The figures of all types, and the counters of all links.
-
-    Args:
-        schema: gives the names.
-    """
+    """The figures of all types, and the counters of all links."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema

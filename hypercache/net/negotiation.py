@@ -58,12 +58,7 @@ class Terms(Protocol):
 
 
 class Negotiation:
-    """One side of the handshake of one link.
-
-    Args:
-        link: the link.
-        terms: on what terms this node links.
-    """
+    """One side of the handshake of one link."""
 
     __slots__ = ("_authentication", "_doubt", "_hello", "_hello_frame", "_link", "_outcome", "_reply", "_reply_frame", "_terms")
 

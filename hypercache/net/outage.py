@@ -19,8 +19,6 @@ class Outage:
     `OUTAGE_CHANGED_SECONDS`: what fails every other time fills no log either.
 
     Args:
-        log: the log.
-        clock: the reactor.
         fails: says what fails: ``the storage tier cannot be read``.
         works: says that it does again: ``the storage tier can be read again``.
 
@@ -43,12 +41,7 @@ class Outage:
         self.failing = False
 
     def failed(self, reason: object, level: Any = LogLevel.warn) -> None:
-        """Take note that it did not work.
-
-        Args:
-            reason: says why.
-            level: of the line, if there is one.
-        """
+        """Take note that it did not work."""
         now = self._clock.seconds()
         shown = " ".join(str(reason).split())
         wait = OUTAGE_REPEATED_SECONDS if self.failing and shown == self._reason else OUTAGE_CHANGED_SECONDS

@@ -88,8 +88,6 @@ class Outgoing:
     """The frames on their way to one peer: whole frames as bytes, or (type, payload) of version 0x02.
 
     Args:
-        transport: the connection.
-        clock: the reactor.
         address: the peer's, for the log.
         on_room: called when there is room again, when there is none, and when more has to wait for it.
         on_cut: called when a peer that does not read is cut.

@@ -72,12 +72,6 @@ class PeerFactory(Factory):
     """What all links of a node share.
 
     Args:
-        router: the handlers.
-        metrics: the figures.
-        settings: the bounds of each link.
-        budget: the bound of all links together.
-        clock: the reactor, for time-outs.
-        wall: returns Unix seconds, for stamps.
         layers: `IFrameLayerFactory` objects: what links are made of where both sides have it.
 
     Attributes:

@@ -21,9 +21,7 @@ class PlainPort(Factory):
     """Looks at the first bytes of each connection, then gets out of the way: later reads cost nothing.
 
     Args:
-        wrapped: the factory of the port.
         section: its name in the log, ``resp``.
-        clock: the reactor.
 
     Attributes:
         refused: how many spoke TLS.

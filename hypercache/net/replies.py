@@ -26,9 +26,6 @@ class Replies:
     Long replies go to the transport in pieces: each piece that goes out shows that the client reads, however slowly.
 
     Args:
-        transport: the connection.
-        clock: the reactor.
-        limits: what bounds a client.
         on_room: called after each piece that went out.
         on_cut: called with the reason where the client must be cut.
 

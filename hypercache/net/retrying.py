@@ -48,8 +48,6 @@ class Retrying:
     The wait before each further attempt doubles, is drawn at random from its upper half, and is as long at least as the peer asks.
 
     Args:
-        clock: the reactor.
-        rng: for the jitter.
         attempts: how often a request is tried at most (the setting ``cluster.request_attempts``).
         timeout: how long one attempt may take, in seconds (the setting ``cluster.request_timeout``).
         first_seconds: the longest first wait.

@@ -20,7 +20,6 @@ class Router:
     """The handlers of a node.
 
     Args:
-        schema: the messages that are understood.
         handlers: objects that provide `IMessageHandler`.
 
     Attributes:

@@ -33,10 +33,6 @@ URGENT_TYPES: Final = frozenset((*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0
 class SendingLink(Protocol):
     """The sending half of a link.
 
-    Args:
-        factory: what all links share.
-        dialled: whether this side opened the connection.
-
     Attributes:
         state: where in its life cycle it is.
         extended: Hello agreed on version 0x02.
@@ -88,9 +84,7 @@ class SendingLink(Protocol):
     def send(self, message: Message, extension: Extension | None = None) -> None:
         """Send a message: with what this read makes, or at the end of this turn of the reactor.
 
-        Args:
-            message: the message.
-            extension: what goes with it; a base peer gets the message alone.
+        A base peer gets it without the extension.
 
         Raises:
             MessageTooLargeError: the peer would not take it.

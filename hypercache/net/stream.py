@@ -45,11 +45,6 @@ _log = Logger()
 class Stream:
     """One side of one stream; `hypercache.net.streams.Streams` makes them.
 
-    Args:
-        streams: those of the link.
-        stream_id: its number.
-        opened_here: whether this side opened it.
-
     Attributes:
         stream_id: its number.
         opened_here: whether this side opened it.
@@ -125,11 +120,7 @@ class Stream:
         return len(self._outbox) >= STREAM_OUTBOX_MAX_COUNT or self._outbox_bytes >= STREAM_WINDOW_BYTES
 
     def put(self, message_type: int, payload: bytes) -> None:
-        """Send a frame of version 0x02.
-
-        Args:
-            message_type: the type byte.
-            payload: extension, with this stream's id, and body.
+        """Send a frame of version 0x02. ``payload`` is the extension, with this stream's id, and the body.
 
         Raises:
             BusyError: `STREAM_OUTBOX_MAX_COUNT` messages, or `STREAM_WINDOW_BYTES`, wait already for the peer's credit.
@@ -175,9 +166,7 @@ class Stream:
     def reset(self, code: int = CANCELLED, reason: str = "") -> None:
         """Give both halves up: what waits is not sent, what comes is dropped.
 
-        Args:
-            code: what the peer is told; not `FINISHED`.
-            reason: the same in words.
+        The peer is told ``code``, which is not `FINISHED`.
         """
         assert code != FINISHED
         if self.given_up:
@@ -272,8 +261,7 @@ class Stream:
     def consumed(self, size: int) -> None:
         """Account for a message that is handled, and give the peer credit where it is time for that.
 
-        Args:
-            size: as it was delivered.
+        ``size`` is as it was delivered.
         """
         if not self._held_count:
             return

@@ -47,9 +47,7 @@ class Streams:
     one that holds the most is given up.
 
     Args:
-        dialled: whether this side opened the connection.
         most: how many the peer may have open; of this side's own there are no more either.
-        metrics: the figures.
         send_urgent: sends a message of the link's own, before all others.
         stir: called when there is something to send: `take` must be called soon.
 
@@ -127,9 +125,7 @@ class Streams:
 
         Whoever gets a stream calls its `Stream.received`, or has the message handled and calls `Stream.consumed` then.
 
-        Args:
-            stream_id: as the frame says.
-            size: of its payload, in bytes, as of `Stream.deliver`.
+        ``size`` is as of `Stream.deliver`.
         """
         stream = self._open.get(stream_id)
         if stream is None:

@@ -29,10 +29,6 @@ _log = Logger()
 class Taking:
     """The side of a link that compiled code sees.
 
-    Args:
-        link: the link.
-        answering: its answers.
-
     Attributes:
         peer: the link.
         exchanges, outgoing, receive, note_unfinished: the link's.

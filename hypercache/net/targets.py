@@ -106,11 +106,7 @@ class _Connection(LineOnlyReceiver):
 
 
 class TargetConnections:
-    """Opens connections, and keeps them for who sends there next: by the same host, port and login.
-
-    Args:
-        reactor: the reactor.
-    """
+    """Opens connections, and keeps them for who sends there next: by the same host, port and login."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor

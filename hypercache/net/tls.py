@@ -60,10 +60,7 @@ class PortTLS:
     """The TLS of one port.
 
     Args:
-        settings: of the port.
         section: their name, ``cluster_tls``.
-        clock: the reactor, for time-outs and for looking at the files.
-        wall: returns Unix seconds.
         dials: whether this side also opens connections: then a CA is needed in any case.
         handshakes_max: of so many unfinished handshakes the oldest ends when another begins.
         handshake_timeout: seconds that one may take.
@@ -145,9 +142,7 @@ class PortTLS:
         The listener's certificate must be signed by one of the CAs. Which node it names is for the link to check; its host names
         mean nothing.
 
-        Args:
-            factory: makes the protocols.
-            host: where the connection goes, for whoever routes by it on the way.
+        ``host`` is for whoever routes the connection by it on the way.
 
         Raises:
             ConfigurationError: this port was not made to dial.
@@ -250,11 +245,7 @@ class _Opening:
 def port_tls(settings: TLSSettings, section: str, *, clock: Any, dials: bool = False) -> PortTLS | None:
     """Return the TLS of a port; None where it has no certificate.
 
-    Args:
-        settings: of the port.
-        section: their name, ``cluster_tls``.
-        clock: the reactor.
-        dials: whether this side also opens connections.
+    ``section`` names its settings; one that ``dials`` opens connections, too.
 
     Raises:
         ConfigurationError: the settings or the files will not do; the text says what to do.
@@ -267,20 +258,13 @@ def peer_certificate(transport: Any) -> Certificate | None:
     """Return the peer's certificate; None without TLS, or where it has shown none.
 
     TLS has verified it by the time that anything was read, or the connection would have ended.
-
-    Args:
-        transport: of a protocol.
     """
     connection = _connection_of(transport)
     return connection.get_peer_certificate(as_cryptography=True) if connection is not None else None
 
 
 def peer_identity(transport: Any) -> CertificateIdentity | None:
-    """Return the node that the peer's certificate names; None without TLS, without a certificate, or where it names no node.
-
-    Args:
-        transport: of a protocol.
-    """
+    """Return the node that the peer's certificate names; None without TLS, without a certificate, or where it names no node."""
     certificate = peer_certificate(transport)
     return identity_in(certificate) if certificate is not None else None
 
@@ -288,8 +272,7 @@ def peer_identity(transport: Any) -> CertificateIdentity | None:
 def channel_binding(transport: Any) -> bytes:
     """Return 32 bytes that both ends of a TLS connection know, and nobody else, of no other connection (RFC 9266).
 
-    Args:
-        transport: of a protocol whose TLS has shaken hands; without TLS there are no bytes.
+    Without TLS there are no bytes; with it, it must have shaken hands.
     """
     connection = _connection_of(transport)
     return connection.export_keying_material(_BINDING_LABEL, _BINDING_BYTES, b"") if connection is not None else b""

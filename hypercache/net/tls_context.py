@@ -43,10 +43,7 @@ class Certificates(msgspec.Struct, frozen=True):
 def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
     """Refuse settings that contradict each other.
 
-    Args:
-        settings: of the port.
-        section: its name, for the errors.
-        dials: whether this side also opens connections.
+    ``section`` names them in errors; a port that ``dials`` opens connections, too.
 
     Raises:
         ConfigurationError: they do; the text says how to go on.
@@ -70,12 +67,7 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
 
 
 def make_contexts(settings: TLSSettings, section: str, *, dials: bool) -> tuple[x509.Certificate, SSL.Context, SSL.Context | None]:
-    """Read the files of a port, and make of them what it speaks TLS with.
-
-    Args:
-        settings: of the port.
-        section: its name, for the errors.
-        dials: whether this side also opens connections.
+    """Read the files of a port, and make of them what it speaks TLS with. The arguments are as of `check_settings`.
 
     Returns:
         The port's own certificate, the context of connections that are accepted, and of those that are opened; None where none are.
@@ -161,11 +153,7 @@ def _context(certificates: Certificates, settings: TLSSettings, section: str, mo
 
 
 def read_chain(what: str, name: str) -> tuple[x509.Certificate, ...]:
-    """Return the certificates in a file.
-
-    Args:
-        what: what errors call the file.
-        name: its path.
+    """Return the certificates in a file. ``what`` is what errors call it.
 
     Raises:
         ConfigurationError: it cannot be read, or holds none.

@@ -60,11 +60,7 @@ _FOREIGN: Final = frozenset(
 
 
 class TLSRefusedError(AuthenticationError, SSL.Error):
-    """A connection that this side ends because of its TLS; also one of pyOpenSSL's errors, so that it passes through that.
-
-    Args:
-        text: why, in a sentence for the log.
-    """
+    """A connection that this side ends because of its TLS; also one of pyOpenSSL's errors, so that it passes through that."""
 
     def __init__(self, text: str) -> None:
         # The form of OpenSSL's queue of errors, which Twisted looks into.
@@ -76,10 +72,7 @@ class TLSRefusedError(AuthenticationError, SSL.Error):
 
 
 def explain(reason: Failure) -> str | None:
-    """Return what TLS has to do with the end of a connection.
-
-    Args:
-        reason: what `connectionLost` was given.
+    """Return what TLS has to do with the end of a connection. ``reason`` is what `connectionLost` was given.
 
     Returns:
         A sentence about the peer ("it ..."); None where the connection did not end because of TLS.
@@ -101,11 +94,7 @@ def explain(reason: Failure) -> str | None:
 
 
 def looks_like_tls(data: bytes) -> bool:
-    """Say whether the first bytes of a connection open a TLS handshake.
-
-    Args:
-        data: what was read first, one byte or more.
-    """
+    """Say whether the first bytes of a connection open a TLS handshake. There is one at least."""
     return data[0] == _HANDSHAKE_RECORD and data[1:2] in (b"", b"\x03")
 
 

@@ -155,7 +155,6 @@ class Handshakes:
     """The TLS handshakes of a port that are not finished: so many, for so long.
 
     Args:
-        clock: the reactor.
         most: of so many the oldest ends when another begins.
         seconds: how long one may take.
 
@@ -199,8 +198,6 @@ class TLSFactory(TLSMemoryBIOFactory):
     Args:
         creator: makes OpenSSL's side of a connection.
         wrapped: the factory of the protocols that speak over it.
-        dialled: whether this side opens the connections.
-        clock: the reactor.
         handshakes: bounds those of protocols that do not do so themselves.
         report: is called with the peer's address and the reason where the TLS of one of those fails.
     """

@@ -50,9 +50,6 @@ def transfer_seconds(size: int) -> float:
 class Departures:
     """The long messages that this side of a link sends.
 
-    Args:
-        link: the link.
-
     Attributes:
         waiting_bytes: how much of them is not on its way yet.
     """
@@ -69,11 +66,7 @@ class Departures:
         self._number = 0
 
     def put(self, message_type: int, payload: Payload) -> None:
-        """Send a payload that exceeds a frame.
-
-        Args:
-            message_type: its type.
-            payload: with its extension.
+        """Send a payload that exceeds a frame. It includes its extension.
 
         Raises:
             BusyError: no stream is to be had.
@@ -165,11 +158,7 @@ class HeldParts:
 
 
 class Arrivals:
-    """The long messages that the other side of a link sends.
-
-    Args:
-        link: the link.
-    """
+    """The long messages that the other side of a link sends."""
 
     __slots__ = ("_begun", "_link")
 

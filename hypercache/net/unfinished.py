@@ -6,10 +6,7 @@ from hypercache.limits import FRAME_TIMEOUT_SECONDS_PER_MIB, MIB, RECEIVE_BUDGET
 
 
 class ReceiveBudget:
-    """What the unfinished frames of all links may take together.
-
-    Args:
-        limit: in bytes.
+    """What the unfinished frames of all links may take together. ``limit`` is in bytes.
 
     Attributes:
         held: what they take now, in bytes.
@@ -24,7 +21,6 @@ class Unfinished:
     """The unfinished frame of one link.
 
     Args:
-        budget: what all links share.
         timeout: how long a small frame may take, in seconds; a large one has a second a MiB more.
     """
 

@@ -46,10 +46,6 @@ class AntiEntropy:
     """Makes members level with this node, and answers those that ask for it.
 
     Args:
-        keyspace: the stores.
-        replicator: sends records, and knows who holds what.
-        clock: the reactor.
-        wall: returns Unix seconds.
         rate: how many bytes a second may go to and fro for it; 0 for no limit.
 
     Attributes:
@@ -116,9 +112,7 @@ class AntiEntropy:
         Where both have to, one does: the one with the smaller id. A member that is about to come back (`View.syncing`) asks by
         itself.
 
-        Args:
-            node_id: the member.
-            known: whether this node alone knows that it must be.
+        ``known``: this node alone knows that it must be.
         """
         view = self.replicator.ring.view
         peer = self.replicator.peers.get(node_id)
@@ -196,24 +190,14 @@ class AntiEntropy:
         return store.slot_digest(slot) if store is not None else 0
 
     def arrived(self, size: int, count: int = 1) -> None:
-        """Note that records came that this node lacked.
-
-        Args:
-            size: of their keys and values, in bytes.
-            count: how many they are.
-        """
+        """Note that records came that this node lacked. ``size`` is that of their keys and values, in bytes."""
         self.records += count
         self.pace.spend(size)
 
     # Answering
 
     def take(self, applier: Applier, message: SlotRecords) -> Deferred[ReplicateResponse]:
-        """Take records that this node lacks, when it is their turn; who sends them waits for the answer.
-
-        Args:
-            applier: puts them into their store.
-            message: the records.
-        """
+        """Take records that this node lacks, when it is their turn; who sends them waits for the answer."""
         answer: Deferred[ReplicateResponse] = Deferred()
 
         def apply() -> int:
@@ -252,10 +236,7 @@ class AntiEntropy:
     def answer_joint(self, request: JointDigest, settled: int, view: int | None) -> Message:
         """Say whether slots differ, at once: where much has changed in them they count as different, and are compared one by one.
 
-        Args:
-            request: what a member holds.
-            settled: a stamp up to which all holders were level; 0 where that is not said.
-            view: the version of the ring that the member goes by.
+        The arguments are as of `answer_digests`.
         """
         slots = numbers_in(request.slots)
         if self._is_behind(view) or max(slots, default=0) >= SLOTS or self.awaited():
@@ -301,10 +282,7 @@ class AntiEntropy:
     def answer_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
         """Send a member what it lacks of some slots; the answer says what this node lacks.
 
-        Args:
-            node_id: the member.
-            request: what it holds.
-            view: the version of the ring that it goes by.
+        ``view`` is the version of the ring that it goes by.
         """
         if self._is_behind(view):
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())

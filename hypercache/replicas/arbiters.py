@@ -24,8 +24,6 @@ class Arbiters:
     """Finds resolvers by name.
 
     Args:
-        resolvers: those of plug-ins, by name.
-        clock: the reactor.
         tiered: whether this node keeps its stores in the storage tier, which knows no vectors.
     """
 

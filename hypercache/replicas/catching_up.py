@@ -50,11 +50,6 @@ class _Seen(NamedTuple):
 class CatchingUp:
     """The slots of this node that are not level yet, and what is done about them.
 
-    Args:
-        ring: who holds what.
-        anti_entropy: makes slots level.
-        clock: the reactor.
-
     Attributes:
         on_level: called when this node, which was not level since its start, is.
     """

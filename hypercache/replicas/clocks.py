@@ -33,9 +33,6 @@ class Clocks:
     """Watches how far the members' clocks are from this node's.
 
     Args:
-        keyspace: the stores.
-        changes: tells what changes in them.
-        wall: returns Unix seconds.
         skew_max_ms: by how much a stamp may be ahead, in milliseconds.
     """
 

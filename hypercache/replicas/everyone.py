@@ -14,9 +14,6 @@ if TYPE_CHECKING:
 class Everyone:
     """Stands in for `hypercache.net.ring_view.RingView` where there is no control plane.
 
-    Args:
-        own_id: this node.
-
     Attributes:
         view: the ring as of now.
         changed: called with the old and the new view.

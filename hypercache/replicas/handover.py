@@ -42,12 +42,6 @@ _SLOTS_AT_ONCE: Final = 1024
 class Handover:
     """The slots that this node is the primary of by the ring, and does not serve yet.
 
-    Args:
-        ring: who holds what.
-        anti_entropy: takes what the old primaries have.
-        catching_up: knows which slots were level with them.
-        clock: the reactor.
-
     Attributes:
         waiting: 1 for each of these slots; None where there are none. It is never changed; each change makes another one.
         changed: called when it is another one, unless that is about to be told by the ring.

@@ -24,14 +24,7 @@ _LOOK_SECONDS: Final = 0.001
 
 
 class HandoverSource:
-    """Answers HandoverRequest.
-
-    Args:
-        ring: who holds what.
-        changes: tells the feeds what has changed.
-        anti_entropy: knows who missed something.
-        clock: the reactor.
-    """
+    """Answers HandoverRequest."""
 
     def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: Any) -> None:
         self._ring = ring

@@ -23,11 +23,7 @@ class _Joint(msgspec.Struct, eq=False):
 
 
 class JointAnswers:
-    """Answers that say that all was taken, each to several requests.
-
-    Args:
-        clock: the reactor.
-    """
+    """Answers that say that all was taken, each to several requests."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock

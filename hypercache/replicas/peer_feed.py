@@ -31,8 +31,6 @@ class PeerFeed:
     """What one member is sent, and how.
 
     Args:
-        node_id: the member.
-        feed: what it is sent.
         producer: an `IPushProducer`, told when the member or a stream to it takes more.
         poke: has the replicator send soon.
         settled: told of the feed when the member has taken something: there may be room for more.

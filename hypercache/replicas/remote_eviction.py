@@ -25,8 +25,6 @@ class RemoteEviction:
     What the others are told of is a deletion like any other. It is on its way before what was refused is sent again.
 
     Args:
-        keyspace: the stores.
-        ring: who holds what.
         replicas_of: returns how many nodes hold a slot of a store.
 
     Attributes:

@@ -60,8 +60,6 @@ class Repair:
     """Compares what this node is the primary of with the other holders.
 
     Args:
-        anti_entropy: mends what differs.
-        wall: returns Unix seconds.
         interval: how long a round takes, in seconds.
 
     Attributes:

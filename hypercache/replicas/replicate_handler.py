@@ -28,7 +28,6 @@ class ReplicateHandler:
     """Applies ReplicateData.
 
     Args:
-        applier: does it.
         synced: told the bytes of each record that came on a stream, to make this node level.
         joint: answers several requests at once; None where each is to have its own answer.
     """
@@ -45,14 +44,7 @@ class ReplicateHandler:
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
-        """Return where compiled code puts records, as `Applier.open_run`; None where the message is for `handle`.
-
-        Args:
-            link: that it came over, of a member.
-            name: the store's.
-            size: how long what tells of the records is, in bytes.
-            now_ms: Unix milliseconds.
-        """
+        """Return where compiled code puts records, as `Applier.open_run`; None where the message is for `handle`."""
         if self._joint is None or not link.capabilities & Capability.JOINT_ANSWERS:
             return None
         try:

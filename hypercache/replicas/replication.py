@@ -33,12 +33,7 @@ class Replication:
     """The replicating part of a node.
 
     Args:
-        keyspace: its stores.
-        own_id: its id.
-        settings: ``[replication]``.
         max_frame: the longest payload that it sends, in bytes.
-        clock: the reactor.
-        wall: returns Unix seconds.
         ring: who holds what; None where nodes agree on nothing, and each holds everything.
         tracer: knows which changes are traced; None where none are.
 

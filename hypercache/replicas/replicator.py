@@ -66,11 +66,6 @@ class RingReplicator(Sink):
     or the member may have lost what it had, `meeting` has both made level.
 
     Args:
-        keyspace: the stores.
-        changes: tells what has changed in them.
-        ring: who holds what.
-        clock: the reactor.
-        wall: returns Unix seconds.
         make_feed: returns a new feed, told whether the peer is extended.
         replicas: how many nodes hold a slot of a store that does not say so itself; 0 for as many as the ring's lists have.
         skew_max_ms: a peer whose clock is further ahead than this is reported, in milliseconds.

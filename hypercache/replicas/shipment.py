@@ -33,10 +33,6 @@ class Shipment:
     What the member does not take now fails the whole: whoever began it begins again with what is lacking then.
 
     Args:
-        anti_entropy: whose work it is.
-        node_id: the member.
-        store: the store's name.
-        keys: the keys.
         done: called once, with how many records the member has taken, and whether these are all that there were to send.
         urgent: whether clients wait for it.
     """

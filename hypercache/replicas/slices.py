@@ -24,7 +24,6 @@ class Slices:
     """Runs pieces of work in their order, a bounded number of records at a time.
 
     Args:
-        clock: the reactor.
         pace: how many bytes may go; what is urgent takes no heed of it.
     """
 
@@ -41,12 +40,7 @@ class Slices:
         self._rests_until = 0.0
 
     def add(self, work: Work, *, urgent: bool = False) -> None:
-        """Have a piece of work done.
-
-        Args:
-            work: does it.
-            urgent: whether clients wait for it: then it goes first, and rests for nobody.
-        """
+        """Have a piece of work done. What is ``urgent`` has clients waiting: it goes first, and rests for nobody."""
         (self._urgent if urgent else self._waiting).append(work)
         self._schedule()
 

@@ -42,10 +42,7 @@ class SyncJob:
     """Makes one member level with this node in some slots.
 
     Args:
-        anti_entropy: whose job it is.
-        node_id: the member.
         done: called once, with this, and whether all is level.
-        urgent: as of `AntiEntropy.level`.
 
     Attributes:
         node_id: as given.

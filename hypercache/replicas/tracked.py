@@ -24,10 +24,6 @@ class Tracked(Sink):
     """A sink of `Changes` for as long as somebody tracks keys.
 
     Clients in broadcasting mode hear of a key from its primary, also those of other nodes.
-
-    Args:
-        trackers: this node's clients that track.
-        changes: tells what changes.
     """
 
     def __init__(self, trackers: Trackers, changes: Changes) -> None:

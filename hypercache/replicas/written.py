@@ -20,9 +20,6 @@ class Written:
     """Knows what members have acknowledged.
 
     Args:
-        changes: tells the feeds what has changed.
-        anti_entropy: knows who missed something.
-        clock: the reactor.
         voters: returns who may vote on what the log takes.
     """
 

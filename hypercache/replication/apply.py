@@ -129,7 +129,6 @@ class Applier:
     """Applies received changes to the stores of this node.
 
     Args:
-        keyspace: the stores.
         skew_max_ms: a stamp further ahead than this is put off, in milliseconds.
 
     Attributes:
@@ -209,10 +208,7 @@ class Applier:
     ) -> tuple[TargetStore, int, Callable[[Any], bool] | None] | ReplicateResponse:
         """Return the store that records are for, and on what terms it takes them (`hypercache.replication.runs.take_records`).
 
-        Args:
-            name: the store's.
-            size: how long what tells of them is, in bytes.
-            now_ms: Unix milliseconds.
+        ``size`` is how long what tells of them is, in bytes.
 
         Returns:
             The store, the latest stamp, and what says whether there is room; or the answer where it takes none.

@@ -58,10 +58,6 @@ class Changes:
 
     While there is no sink nothing is noted at all.
 
-    Args:
-        keyspace: the stores.
-        clock: the reactor.
-
     Attributes:
         active: whether changes are noted.
         awaited: returns whether a sink is to have its turn though nothing may have changed; `poke` gives it one in any case.

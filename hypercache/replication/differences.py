@@ -90,9 +90,7 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:
     """Return what a SlotPullResponse says of what is wanted: whether that is everything, or else which.
 
-    Args:
-        wanted: the hashes of the keys.
-        longest: how long the answer may be, in bytes.
+    ``wanted`` has the hashes of the keys; the answer may have ``longest`` bytes.
     """
     if len(wanted) > min(LEVEL_WANTED_MAX_COUNT, (longest - _ANSWER_BYTES) // _WANTED_RECORD_BYTES):
         return True, ()

@@ -263,8 +263,7 @@ class Feed:
     def linked(self, *, restarted: bool) -> None:
         """The peer is there again: what was put off is sent at once.
 
-        Args:
-            restarted: whether it may know nothing of what it was told before.
+        One that has ``restarted`` may know nothing of what it was told before.
         """
         if restarted:
             self._floors_told.clear()
@@ -355,10 +354,6 @@ class Feed:
     def next_prompt(self, stores: Mapping[str, SourceStore], number: int) -> list[Payload]:
         """Return what has an extended peer give the answers that it puts off, where somebody waits for them, or no room is left.
 
-        Args:
-            stores: what is sent.
-            number: the request's.
-
         Returns:
             One payload, or none.
         """
@@ -373,12 +368,6 @@ class Feed:
 
     def next_beside(self, stores: Mapping[str, SourceStore], now_ms: int, number: int, stream: int) -> Payload | None:
         """Return the next request that goes beside the changes, where that is on a stream of its own.
-
-        Args:
-            stores: what is sent.
-            now_ms: Unix milliseconds.
-            number: the request's.
-            stream: the stream's id.
 
         Returns:
             A payload with its extension; None where nothing is left, or it must wait.
@@ -405,13 +394,7 @@ class Feed:
             self._floors_told[sent.store] = sent.stamp
 
     def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
-        """Take the answer to the request of that number.
-
-        Args:
-            number: the request's.
-            answer: its answer; None where none came, so that nobody knows what the peer did.
-            now_ms: Unix milliseconds.
-        """
+        """Take the answer to the request of that number. It is None where none came, so that nobody knows what the peer did."""
         if isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS:
             self.acknowledged(number)
             return

@@ -18,8 +18,7 @@ MARGIN: Final = 1.1
 class Lease:
     """The holder's side. A lease runs from the moment of the asking, whenever the answer comes.
 
-    Args:
-        seconds: the longest lease that is believed.
+    ``seconds`` is the longest lease that is believed.
     """
 
     __slots__ = ("_seconds", "until")
@@ -29,12 +28,7 @@ class Lease:
         self.until = 0.0
 
     def granted(self, asked: float, seconds: float) -> None:
-        """Note a grant.
-
-        Args:
-            asked: when the request that it answers was sent.
-            seconds: how long it runs.
-        """
+        """Note a grant. It runs for ``seconds`` from when the request that it answers was sent."""
         self.until = max(self.until, asked + min(seconds, self._seconds))
 
     def is_valid(self, now: float) -> bool:
@@ -45,9 +39,7 @@ class Lease:
 def successor_wait(applied: float, seconds: float = LEASE_SECONDS) -> float:
     """Return when the leases of those who did not apply a change have surely ended.
 
-    Args:
-        applied: when this node applied the change.
-        seconds: how long a lease runs.
+    ``applied`` is when this node applied it; a lease runs for ``seconds``.
     """
     return applied + MARGIN * seconds
 
@@ -78,9 +70,6 @@ class Grants:
 
     A leader that was replaced does not know: its round does not succeed. One that is still leader has in its log all that was
     committed before the round began, and grants to nobody who has not applied every change of a view that it has there.
-
-    Args:
-        seconds: how long a lease runs.
     """
 
     def __init__(self, seconds: float = LEASE_SECONDS) -> None:

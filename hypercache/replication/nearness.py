@@ -165,9 +165,7 @@ class NearEntries:
     def flush(self, source: Hashable, floor: int) -> None:
         """Take a node's word that all of the store has changed, or that it does not know what.
 
-        Args:
-            source: who says it.
-            floor: the number of the next change in every slot.
+        ``floor`` is the number of the next change in every slot.
         """
         self.clear()
         kept = self._source(source)

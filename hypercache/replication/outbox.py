@@ -85,12 +85,7 @@ class Outbox:
         return 2 * self._count > self.limit
 
     def add(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
-        """Add changed keys.
-
-        Args:
-            store: the store's name.
-            whole: keys whose record, or its deletion, must be told.
-            deadlines: keys of which only the deadline changed.
+        """Add changed keys. Of ``whole`` the record or its deletion must be told, of ``deadlines`` the deadline alone.
 
         Returns:
             False where they did not fit: the outbox is empty now, and the peer needs a full copy.

@@ -16,8 +16,6 @@ class Owed:
     is lacking then, so nothing is kept here for later.
 
     Args:
-        store: the store's name.
-        keys: the keys.
         done: called once, with how many records the peer has taken, and whether these are all that there were to send.
 
     Attributes:
@@ -38,11 +36,7 @@ class Owed:
         self._failed = False
 
     def sent(self, size: int) -> None:
-        """Note that one was sent.
-
-        Args:
-            size: of the request, in bytes.
-        """
+        """Note that one was sent. ``size`` is that of the request, in bytes."""
         self._unanswered += 1
         self.sent_bytes += size
 

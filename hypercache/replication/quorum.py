@@ -89,7 +89,6 @@ class PendingWrites:
     A change that finds no majority is never taken back: its key waits until it is acknowledged or the view changes.
 
     Args:
-        me: this node.
         keys_max: how many keys may wait; then no more commands may be run (`is_full`).
         waiters_max: how many answers may wait.
     """

@@ -40,11 +40,7 @@ SETS: Final = (_SET, _SET_TYPED)
 def set_message(store: str, key: bytes, value: bytes, ttl: int) -> ReplicateData:
     """Return what tells that a record is set; its stamp goes with it.
 
-    Args:
-        store: the store's name.
-        key: the key.
-        value: the value.
-        ttl: as `hypercache.replication.stamps.ttl_of` has it.
+    ``ttl`` is as `hypercache.replication.stamps.ttl_of` has it.
     """
     return ReplicateData(_SET if type(value) is bytes else _SET_TYPED, ttl, store, key, value)
 

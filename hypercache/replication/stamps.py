@@ -19,13 +19,7 @@ _TTL_MAX_NS: Final = (1 << _TTL_BITS - 1) - 1
 
 
 def make_stamp(now_ms: int, origin: int, counter: int = 0) -> int:
-    """Return a stamp.
-
-    Args:
-        now_ms: Unix milliseconds.
-        origin: the node's id.
-        counter: 0 to 65535.
-    """
+    """Return a stamp. ``counter`` is 0 to 65535."""
     return (now_ms << COUNTER_BITS | counter) << ORIGIN_BITS | origin
 
 
@@ -65,9 +59,7 @@ def ttl_of(deadline: int, stamp: int) -> int:
     Where other clocks are ahead of a node's own, so are its stamps, and the deadline may lie before the stamp: the number is in
     two's complement.
 
-    Args:
-        deadline: Unix milliseconds; 0 for none.
-        stamp: the record's.
+    The deadline is in Unix milliseconds, 0 for none.
     """
     if not deadline:
         return 0

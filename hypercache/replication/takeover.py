@@ -111,7 +111,6 @@ class Tenure:
     """One slot of which this node is the primary, or several that go through the same.
 
     Args:
-        me: this node.
         acting: who acts for the slot; its tenure is this one.
         level: what this node's own records are level with; 0 where they prove nothing.
         until: when no lease of a former primary can run any more (`leases.successor_wait`), seconds.
@@ -265,11 +264,7 @@ class Tenure:
         return effects + self._progress()
 
     def tick(self, now: float) -> list[Effect]:
-        """Let time pass: what is overdue is asked again, and a wait may be over.
-
-        Args:
-            now: seconds.
-        """
+        """Let time pass: what is overdue is asked again, and a wait may be over."""
         self._now = now
         if self.phase is Phase.WAITING and now >= self._until:
             return self._settle()

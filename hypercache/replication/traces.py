@@ -15,9 +15,6 @@ class TracedKeys:
 
     A key over `TRACED_KEY_MAX_BYTES` is not remembered: its change travels untraced.
 
-    Args:
-        limit: how many keys to hold.
-
     Attributes:
         held: (store, key) to trace, the oldest first; mostly empty, which a look at it costs nothing.
     """

@@ -48,9 +48,6 @@ class SlotViews:
 
     A level outlasts a restart only together with all records that were acknowledged.
 
-    Args:
-        slots: how many slots there are.
-
     Attributes:
         proven: 1 for each slot that has a level.
         changed: the slots whose level is another one than before, with it, for who keeps them over a restart and takes them from

@@ -29,8 +29,6 @@ class Bundles:
     """Sends bundles, and has those of their commands looked at that need it.
 
     Args:
-        forwarding: sends commands of one connection.
-        clock: the reactor.
         timeout: how long a command may take, in seconds.
         reads: what a proxy has under way (`hypercache.proxy.batches.Batches`); None at a node.
 

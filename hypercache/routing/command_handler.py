@@ -92,11 +92,6 @@ class CommandHandler:
     def desk_for(self, link: PeerLink, name: bytes, resp: int) -> _Desk | None:
         """Return what runs the commands of a message without flags, for compiled code that has read it.
 
-        Args:
-            link: that it came over, of a member.
-            name: the store's.
-            resp: the version of the protocol.
-
         Returns:
             None where the message is for `handle`.
         """

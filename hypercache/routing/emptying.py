@@ -24,12 +24,8 @@ class Emptying:
     """Empties this node's own slots, some keys at a time, so that clients are served in between.
 
     Args:
-        router: knows which slots those are.
-        clock: the reactor.
         is_crowded: says whether those who are to hear of the deletions are behind: then they are made more slowly.
         delete: the command DEL, as which the deletions wait for what they promise.
-        stores: what is emptied.
-        done: called with the reply.
     """
 
     def __init__(

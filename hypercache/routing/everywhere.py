@@ -36,9 +36,7 @@ class Everywhere:
     """Runs the commands that no single node can answer.
 
     Args:
-        router: knows the ring.
         link_to: returns the link to a member; None where it cannot be reached.
-        clock: the reactor.
 
     Attributes:
         empty: has all members agree that a store of level quorum begins anew; takes its name, and what is called with the reply.
@@ -55,12 +53,7 @@ class Everywhere:
         self.skew_max_ms = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
     def run(self, session: Session, piece: Piece) -> None:
-        """Have a command answered.
-
-        Args:
-            session: the client's.
-            piece: the command.
-        """
+        """Have a command answered."""
         entry, request = piece.entry, piece.request
         store: Any = session.store
         if self._router.halted:

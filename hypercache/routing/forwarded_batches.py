@@ -55,10 +55,6 @@ class ForwardedBatch:
     """Commands of one run that one node is sent in one frame.
 
     Args:
-        session: the client's.
-        entries: the commands of the whole run.
-        requests: each with its arguments.
-        pending: takes their replies.
         places: where in the run the commands stand that the node is sent.
 
     Attributes:

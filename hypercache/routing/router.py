@@ -71,11 +71,9 @@ class Router:
         ring: who acts for each slot.
         replicas: how many nodes hold a slot of a store that does not say so itself.
         link_to: returns the link to a member; None where it cannot be reached.
-        clock: the reactor.
         redirect: whether all clients are told where to go instead of having their commands forwarded; those of Redis Cluster are.
         client_address: returns the host and port at which clients reach a node; None where they are not known.
         timeout: how long a command may take that another node runs, in seconds.
-        tracer: makes the traces of what is sent on.
         handover: knows which slots of this node have yet to come from who served them; None where none ever do.
         quorum: this node's part in the stores of level quorum; None where there are none ever.
 
@@ -490,8 +488,6 @@ class PendingBatch:
     """The commands of one run, and the replies that are there.
 
     Args:
-        count: how many commands they are.
-        call: runs a command here.
         done: takes the replies, where they are not there at once.
         deadline: when nothing is tried again any more, by the clock.
 

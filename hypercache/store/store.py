@@ -98,10 +98,8 @@ class Store(Parted):
     """One named store.
 
     Args:
-        name: the store's name.
         origin: the node's id, the lower half of each stamp made here.
         rng: for samples; a seeded one makes eviction repeatable.
-        policy: which key goes when memory is full.
         samples: how many keys an eviction looks at.
         maxmemory: this store's own bound, in bytes; 0 for none but the node's.
         ttl_ms: how long a key lives that is written without a deadline, in milliseconds; 0 for ever.
@@ -352,8 +350,7 @@ class Store(Parted):
     def random_key(self, owned: Sequence[int] | None = None) -> bytes | None:
         """Return a live key, any with about the same chance; None where there is none.
 
-        Args:
-            owned: 1 for each slot whose keys count; None for all.
+        ``owned`` has a 1 for each slot whose keys count.
         """
         for _ in range(_RANDOM_KEY_TRIES):
             sample = self.table.sample(1, False, owned)
@@ -368,13 +365,7 @@ class Store(Parted):
     # Writing
 
     def put(self, key: bytes, value: Any, deadline: int = 0) -> None:
-        """Set a record under a new stamp.
-
-        Args:
-            key: the key.
-            value: the value.
-            deadline: Unix milliseconds; 0 for none but the store's own `ttl_ms`.
-        """
+        """Set a record under a new stamp. ``deadline`` is in Unix milliseconds; 0 for none but the store's own `ttl_ms`."""
         table = self.table
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
@@ -482,11 +473,7 @@ class Store(Parted):
         return True
 
     def set_deadline(self, key: bytes, deadline: int) -> bool:
-        """Change when a live key expires; at or before now deletes it.
-
-        Args:
-            key: the key.
-            deadline: Unix milliseconds; 0: never.
+        """Change when a live key expires; at or before now deletes it. ``deadline`` is in Unix milliseconds; 0 for never.
 
         Returns:
             False where there is no such key.

@@ -15,9 +15,7 @@ def mismatch(handshake: Handshake, cluster_id: int = 0) -> str | None:
     node's, and the one that this node is set up for. Where none is known, neither side is a member of anything yet and cannot make
     the other one a member either; then the node alone is compared.
 
-    Args:
-        handshake: the link's.
-        cluster_id: the cluster that this node is set up for; 0 for none.
+    ``cluster_id`` is 0 where this node is set up for none.
     """
     certificate = handshake.certificate
     if certificate is None:

@@ -28,12 +28,7 @@ LEFT_OVER: Final = 1
 
 
 class Comparing:
-    """The comparisons of a primary with its replicas, one message a replica and a turn of the reactor.
-
-    Args:
-        primary: whose they are.
-        levels: how level this node's own records are.
-    """
+    """The comparisons of a primary with its replicas, one message a replica and a turn of the reactor."""
 
     def __init__(self, primary: QuorumPrimary, levels: SlotViews) -> None:
         self._primary = primary

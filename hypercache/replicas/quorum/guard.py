@@ -30,8 +30,6 @@ class QuorumGuard:
     """Holds the replies of one store (`hypercache.resp.contracts.Guard`).
 
     Args:
-        node: the node.
-        primary: what it does for the store.
         patience: how long a reply may wait, seconds; with a second more for each MiB of the commands.
     """
 
@@ -68,10 +66,7 @@ class QuorumGuard:
 def bounded(server: ServerContext, call: Call, most: int) -> Call:
     """Return what runs a command here, unless it would make a value that no message can hold.
 
-    Args:
-        server: what commands know of the node.
-        call: runs a command.
-        most: the longest value, in bytes.
+    ``most`` is the longest value, in bytes.
     """
 
     def within(entry: Command, request: list[bytes]) -> bytes:

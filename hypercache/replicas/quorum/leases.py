@@ -69,13 +69,7 @@ class Log(Protocol):
 
 
 class LeaseDesk:
-    """The leader's side.
-
-    Args:
-        log: the log.
-        seconds: how long a lease runs.
-        clock: the reactor.
-    """
+    """The leader's side."""
 
     def __init__(self, log: Log, *, seconds: float, clock: Any) -> None:
         self._log = log
@@ -137,12 +131,9 @@ class LeaseKeeper:
     """The holder's side: asks again before its lease ends.
 
     Args:
-        stores: whose lease it is.
         boot: this start of the node.
-        log: the log.
         desk: answers, where this node leads itself.
         link_to: returns the link to a member; None while it cannot be reached.
-        seconds: how long a lease runs.
     """
 
     def __init__(

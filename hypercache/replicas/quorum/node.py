@@ -32,9 +32,7 @@ class Keeping(Protocol):
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
         """Return how level a store was by slot when this node stopped; nothing where not all is there that it acknowledged.
 
-        Args:
-            store: its name.
-            created: the entry that made it.
+        ``created`` is the entry that made the store.
         """
         ...
 

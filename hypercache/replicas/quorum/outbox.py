@@ -83,11 +83,6 @@ class QuorumOutbox:
     that a replica has whole what a command changed there, or nothing of it. At its limit it forgets them all; then the replica must
     be compared with.
 
-    Args:
-        node_id: the replica.
-        primary: whose changes these are.
-        limit: how many keys may wait.
-
     Attributes:
         overflowed: more waited than that.
         retry_at: when it may be sent to again, seconds by the node's clock.

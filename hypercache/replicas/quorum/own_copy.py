@@ -17,9 +17,6 @@ class OwnCopy:
     """What is to follow once the disk has what is held here by then; at once, where nobody waits for the disk.
 
     While the disk is full it is tried again, so that a node without room counts in no majority.
-
-    Args:
-        node: the node.
     """
 
     def __init__(self, node: QuorumNode) -> None:

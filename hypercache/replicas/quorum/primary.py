@@ -47,9 +47,6 @@ class QuorumPrimary:
     """A node's part as a primary.
 
     Args:
-        node: the node.
-        store: the store.
-        levels: how level this node's own records are.
         outbox_max: how many keys may wait for one replica.
 
     Attributes:

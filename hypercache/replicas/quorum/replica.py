@@ -55,12 +55,6 @@ class QuorumReplica:
 
     Who asks goes by the same ring version as this node does: `hypercache.replicas.quorum.stores` sees to that.
 
-    Args:
-        node: the node.
-        keyspace: its stores, whose memory is bounded.
-        store: the store.
-        levels: how level its slots are.
-
     Attributes:
         skewed: changes that were refused since their stamps are too far ahead.
         caught_up: 1 for each slot that this start was found to hold as a primary does: what it brought along may lack what others

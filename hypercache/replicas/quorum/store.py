@@ -48,9 +48,6 @@ class QuorumStore:
     tenures of a slot have one name; and a later primary's is greater.
 
     Args:
-        node: the node.
-        keyspace: its stores.
-        store: the store.
         created: the entry that made it.
         accepted: the entry with which an operator last took what was left of it for all of it; 0 for none.
         replicas: how many nodes hold a slot.
@@ -186,9 +183,7 @@ class QuorumStore:
     def _forget_levels(self, view: View, *, planned: bool) -> None:
         """Take note that nothing can be proved of slots that this node holds no more.
 
-        Args:
-            view: the ring.
-            planned: whether those count that it is about to hold.
+        With ``planned`` those count that it is about to hold.
         """
         held = view.held_by(self.replicas) if planned else view.has(self.replicas)
         for slot in slots_in(int.from_bytes(self.levels.proven) & ~held):

@@ -57,9 +57,6 @@ class QuorumStores(Sink):
 
     Args:
         boot: which start of the node this is.
-        keyspace: its stores.
-        changes: tells what changes in them.
-        ring: who holds what.
         link_to: returns the link to a member; None while it cannot be reached.
         clock: the reactor, whose time goes on while the machine sleeps.
         lease: how long a lease runs, seconds; the same on every node.

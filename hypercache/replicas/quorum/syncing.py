@@ -21,11 +21,7 @@ if TYPE_CHECKING:
 
 
 class Syncing:
-    """The answers of a primary to replicas that pull, until they hold them.
-
-    Args:
-        primary: whose they are.
-    """
+    """The answers of a primary to replicas that pull, until they hold them."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary

@@ -25,11 +25,7 @@ _WHOLE: Final = 2
 
 
 class Taking:
-    """The slots that a primary is taking from others.
-
-    Args:
-        primary: whose they are.
-    """
+    """The slots that a primary is taking from others."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
