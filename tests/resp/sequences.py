@@ -51,7 +51,7 @@ def _is_steady(args: list[bytes]) -> bool:
     if args[0].lower() in _LENGTHENING and any(each.isdigit() and int(each) > _OFFSET_MAX for each in args):
         return False
     # Keys of SORT's patterns have no tag.
-    return not any(each.startswith((b"w_", b"h_")) for each in args)
+    return not any(each.startswith((b"w_", b"h_", b"a->")) for each in args)
 
 
 _REQUESTS: Final = [
