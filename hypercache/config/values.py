@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import tomllib
+from contextlib import suppress
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final, NoReturn, get_args
@@ -79,6 +81,10 @@ def _text(name: str, value: Any) -> str:
 
 
 def _texts(name: str, value: Any) -> tuple[str, ...]:
+    if isinstance(value, str) and value.lstrip().startswith("["):
+        # As a file has it; an IPv6 address begins so, too.
+        with suppress(tomllib.TOMLDecodeError):
+            value = tomllib.loads(f"list = {value}")["list"]
     if isinstance(value, str):
         return tuple(part.strip() for part in value.split(",") if part.strip())
     if not isinstance(value, list) or not all(isinstance(part, str) for part in value):

@@ -36,6 +36,8 @@ def refusal(text: str = "", *overrides: str) -> str:
         ('[resp]\nidle_timeout = "1.5m"\n', "resp.idle_timeout", 90.0),
         ('[cluster]\nheartbeat = "250 ms"\n', "cluster.heartbeat", 0.25),
         ('[cluster]\njoin = "a:1, b:2"\n', "cluster.join", ("a:1", "b:2")),
+        ("""[cluster]\njoin = '["a:1", "b:2"]'\n""", "cluster.join", ("a:1", "b:2")),
+        ('[cluster]\njoin = "[::1]:1, [::1]:2"\n', "cluster.join", ("[::1]:1", "[::1]:2")),
         ('[security]\ninsecure = "Yes"\n', "security.insecure", True),
         ('memory.policy = "lru"\r\n[resp]\r\nlisten = 5\r\n', "memory.policy", "lru"),
     ],
