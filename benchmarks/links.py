@@ -28,7 +28,7 @@ _CLUSTER = 77
 _RUNS_IN_FLIGHT = 4096
 _FAST_NETWORK_BYTES = 125_000_000
 _CODECS = ("zstd", "lz4")
-_TRUST = {"plain": None, "signed": 1 / 1.2, "tls": 0.7, "signed and tls": None}
+_TRUST = {"plain": None, "signed": 0.83, "tls": 0.7, "signed and tls": None}
 """Ways of trusting a link, and the share of the plain one's throughput that is wanted."""
 _WAYS_OF_GRPC = (("threads", "futures"), ("aio", "aio"))
 
