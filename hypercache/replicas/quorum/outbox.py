@@ -18,6 +18,7 @@ from hypercache.replicas.quorum.records import logged_operation, told
 from hypercache.replication.acknowledged import AcknowledgedStamps
 from hypercache.replication.records import AMENDED, RECORD_BYTES, stamp_in
 from hypercache.replication.stamps import joined
+from hypercache.replication.takeover import SETTLED
 from hypercache.slots import slot_of
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumRecord, QuorumWrite, QuorumWritten
@@ -131,7 +132,8 @@ class QuorumOutbox:
         size = 0
         for slot, keys in ((self._refused and self._deleted()) or self._next()).items():
             tenure = self._primary.tenures.get(slot)
-            if tenure is None or self._node_id not in tenure.acting.nodes:
+            # What is left of a former tenure was never acknowledged: told while the slot is taken over, it could win by its stamp.
+            if tenure is None or tenure.phase not in SETTLED or self._node_id not in tenure.acting.nodes:
                 self._take(slot, keys)
                 continue
             told, more = self._whole(keys)
