@@ -11,7 +11,8 @@ from .dataplane_mutants import MUTANTS
 
 pytestmark = pytest.mark.trial
 
-RUNS = 150
+# The rarest of them show in one run of a hundred.
+RUNS = 500
 SCENARIOS = {
     dataplane.failovers: (
         "answers_writes_before_a_majority_has_them",
