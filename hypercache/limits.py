@@ -437,6 +437,8 @@ RAFT_ANSWERS_MAX_COUNT: Final = 65_536
 RAFT_ANSWER_SECONDS: Final = 5.0
 RAFT_RESIGN_SECONDS: Final = 1.0
 # How long a node that stops waits for others to serve what it served.
+STARTS_KNOWN_SECONDS: Final = 5.0
+# How long a change of a store of level quorum waits until the log knows of the nodes that have just started.
 PARTING_SECONDS: Final = 2.0
 RAFT_PROPOSALS_MAX_COUNT: Final = RAFT_SESSION_ANSWERS_MAX_COUNT // 2
 RAFT_PROPOSALS_MAX_BYTES: Final = 64 * MIB

@@ -17,6 +17,7 @@ from hypercache.cluster.handlers import leave_handler, plan_handler
 from hypercache.cluster.last_users import last_users
 from hypercache.cluster.plan_reports import nothing_gained
 from hypercache.cluster.reconciler import Reconciler, holds_nothing, suspects_nobody
+from hypercache.cluster.starts import Starts
 from hypercache.cluster.state_telling import StateTelling
 from hypercache.cluster.suspicion import Detector
 from hypercache.consensus.driver import Consensus, ConsensusLimits
@@ -107,6 +108,7 @@ class ControlPlane:
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
         self._telling = StateTelling(lambda: self.state, self._member_links, clock)
+        self.starts = Starts(identity, lambda: self.state, self._member_links, clock)
         self._found_or_find()
 
     def _found_or_find(self) -> None:
@@ -174,6 +176,7 @@ class ControlPlane:
     def stop(self) -> None:
         """Take part no more."""
         self._telling.stop()
+        self.starts.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
         if self.consensus is not None:
@@ -383,6 +386,7 @@ class ControlPlane:
         membership.agreed(state, before.members.keys() - state.members.keys())
         self._changed()
         self.admission.settle(state)
+        self.starts.changed()
         own = self._identity.node_id
         if own in state.removed and own not in state.members:
             self.end_membership()

@@ -83,6 +83,7 @@ class Agreement:
         )
         arbiters = Arbiters(resolvers, reactor, tiered=settings.persistence.mode == "storage")
         self.stores = ClusterStores(self.control, machine, keyspace, policies, reactor, arbiters)
+        self.stores.starts_known = self.control.starts.known
         self.members = NamedMembers(self.control, reactor)
         self.libraries = ClusterLibraries(self.control, machine, reactor)
         self.users = ClusterUsers(self.control, machine, reactor, self.control.last_users())

@@ -7,6 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.consensus.stores.gateway import NO_LEADER, Log, refusal_line
@@ -23,6 +24,7 @@ from hypercache.store import EvictionPolicy, Keyspace, Store, policy_named
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.defer import Deferred
     from twisted.python.failure import Failure
 
     from hypercache.consensus.stores.machine import ClusterMachine
@@ -51,6 +53,8 @@ class ClusterStores:
         self._machine = machine
         self._keyspace = keyspace
         self._policies = policies
+        # Fires when a store of level quorum may be made: the log knows of the nodes that have just started.
+        self.starts_known: Callable[[], Deferred[None]] = lambda: deferLater(clock, 0)
         keyspace.logged = machine.stores.stores
 
     # What clients ask
@@ -75,7 +79,10 @@ class ClusterStores:
                 self._clock.callLater(0, done, error(f"ERR {refusal}"))
                 return
         command = CreateStore(request.name, request.level, request.replicas, request.maxmemory, eviction, request.ttl_ms, resolver)
-        self._clock.callLater(0, self._propose, command, done)
+        if request.level == Level.QUORUM:
+            self._propose_for_quorum(command, done)
+        else:
+            self._clock.callLater(0, self._propose, command, done)
 
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Have a store dropped; ``done`` is called later, with the reply."""
@@ -112,13 +119,16 @@ class ClusterStores:
 
         self._log.propose(proposal(command)).addCallbacks(lambda answer: done(_reply(answer)), refused)
 
+    def _propose_for_quorum(self, command: Command, done: Callable[[bytes], None]) -> None:
+        self.starts_known().addCallbacks(lambda _: self._propose(command, done), lambda _: done(error(NO_LEADER)))
+
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
         """Have what is left of a store taken for all of it; ``done`` is called later, with the reply."""
-        self._clock.callLater(0, self._propose, AcceptLoss(name), done)
+        self._propose_for_quorum(AcceptLoss(name), done)
 
     def empty(self, name: str, done: Callable[[bytes], None]) -> None:
         """Have a store of level quorum begin anew; ``done`` is called later, with the reply."""
-        self._clock.callLater(0, self._propose, EmptyStore(name), done)
+        self._propose_for_quorum(EmptyStore(name), done)
 
     # What the log says
 

@@ -74,6 +74,7 @@ class QuorumNode(Node):
         control = super()._agree(kept, settings, rng)
         self.ring = RingView(self.identity.node_id, self.identity.boot)
         self.named = ClusterStores(control, self.machine, self.keyspace, built_in_policies(), self.clock)
+        self.named.starts_known = control.starts.known
         self.quorum = QuorumStores(
             self.identity.boot,
             self.keyspace,

@@ -8,9 +8,10 @@ import pytest
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.replicas.quorum import stores
+from hypercache.resp.definitions import StoreRequest
 from hypercache.roles.parting import hand_over
 from hypercache.slots import SLOTS
-from tests.replicas.quorum.quorums import Cluster
+from tests.replicas.quorum.quorums import STORE, Cluster, QuorumNode
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -59,6 +60,40 @@ def test_a_store_comes_back_by_itself_after_an_outage_of_all_nodes_whose_disks_h
     found(cluster)
     assert cluster.nodes[0].client().run("set", "key:1", 1) == b"+OK\r\n"
     assert not any(node.failures for node in cluster.nodes)
+
+
+def created_at_once(node: QuorumNode) -> list[bytes]:
+    replies: list[bytes] = []
+    node.named.create(StoreRequest(STORE, "quorum", 0, 0, "none", 0), replies.append)
+    return replies
+
+
+def test_a_store_that_is_asked_for_before_the_cluster_is_founded_is_served(net: Network) -> None:
+    node = QuorumNode(net, 1, agrees=True)
+    net.nodes.append(node)
+    replies = created_at_once(node)
+    net.until(lambda: replies)
+    assert replies == [b"+OK\r\n"]
+    assert node.client().run("set", "key", 1) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("asked", [0, 1, 2])
+def test_a_store_that_is_asked_for_while_all_nodes_start_is_served(net: Network, asked: int) -> None:
+    cluster = Cluster(net)
+    outage(cluster)
+    replies = created_at_once(cluster.nodes[asked])
+    net.until(lambda: replies)
+    assert replies == [b"+OK\r\n"]
+    cluster.served(30)
+
+
+def test_no_store_is_made_by_a_node_whose_start_nobody_knows_of(net: Network) -> None:
+    cluster = Cluster(net)
+    for node in cluster.nodes:
+        node.kill()
+    replies = created_at_once(cluster.add(1))
+    net.until(lambda: replies)
+    assert replies[0].startswith(b"-CLUSTERDOWN no leader")
 
 
 def test_deletions_are_remembered_while_a_node_is_away(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
