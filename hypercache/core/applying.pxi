@@ -11,7 +11,7 @@ cdef struct Sought:
     uint64_t hashed
 
 
-def take_records(store, bytes data not None, int64_t latest_ms, has_room):
+def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
     """Take the records of a SlotRecords.
 
     Args:
@@ -19,15 +19,16 @@ def take_records(store, bytes data not None, int64_t latest_ms, has_room):
         data: the message's payload.
         latest_ms: no stamp may be later, Unix milliseconds.
         has_room: asked for each record, ``has_room(store)``; None where there is enough for all.
+        only_later: whether one that is not later than what is held is for Python.
 
     Returns:
         How many were seen to; the first of the others is for Python. -1 where there is no other.
     """
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(data)
-    return take_run(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room)
+    return take_run(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
-cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room) except -2:
+cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
     """Do so with a payload that lies elsewhere."""
     cdef uint32_t count, place
     cdef size_t key_bytes, value_bytes
@@ -73,7 +74,7 @@ cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t late
             each.slot,
             each.hashed,
         )
-        if not taken:
+        if not taken or (only_later and taken != TAKEN):
             return place
         if taken == TAKEN and (table.received is not None or table.dirty):
             key = PyBytes_FromStringAndSize(<const char*>each.at + ENTRY_HEAD_BYTES, key_bytes)

@@ -6,6 +6,7 @@ thing happens at a time: a batch is written, or a file is made durable, or the n
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +18,7 @@ from hypercache.persist.store_frames import Batch
 from hypercache.persist.store_segments import ALWAYS, EVERYSEC, StoreSegments
 from hypercache.replication.acknowledged import AcknowledgedStamps
 from hypercache.replication.changes import Changes, Sink
-from hypercache.replication.outbox import COPIED, Change, merged
+from hypercache.replication.outbox import Change, Outbox
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -42,7 +43,7 @@ class _Pending:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.keys: dict[bytes, Change] = {}
+        self.keys: Outbox[None] = Outbox(sys.maxsize)
         self.flushed = False
         # The stamp above which none counts that was written before; 0 where all do.
         self.corrected = 0
@@ -123,19 +124,11 @@ class StoreLog(Sink):
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Take note of keys that were changed here."""
-        keys = self._pending_of(store).keys
-        keys.update(whole)
-        for key, change in deadlines.items():
-            held = keys.get(key)
-            keys[key] = change if held is None else merged(held, change)
+        self._pending_of(store).keys.add(None, whole, deadlines)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
         """Take note of keys that were changed from elsewhere."""
-        pending = self._pending_of(store).keys
-        for key in keys:
-            held = pending.get(key)
-            if held is None or held.follows:
-                pending[key] = COPIED
+        self._pending_of(store).keys.add_copies(None, keys)
 
     def turned(self) -> None:
         """Write what the turn has brought, unless something is being written."""
@@ -397,7 +390,7 @@ def _batches(
             batch.corrected(name, pending.corrected)
         if pending.flushed and store.floor:
             batch.flush(name, store.floor)
-        changes = iter(pending.keys.items())
+        changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())
         while True:
             left = batch.put_held(store, name, changes)
             if left is not None:

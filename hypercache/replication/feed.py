@@ -103,7 +103,7 @@ class Feed:
         outbox_max: int = REPLICATION_OUTBOX_MAX_COUNT,
     ) -> None:
         self.extended = extended
-        self.outbox = Outbox(outbox_max)
+        self.outbox: Outbox[str] = Outbox(outbox_max)
         self.framer = Framer(extended=extended, max_frame=max_frame)
         self.overflowed = False
         self.refused = self.setbacks = 0
@@ -127,7 +127,7 @@ class Feed:
         self._traced = TracedKeys()
         self._acknowledged = AcknowledgedStamps()
         # Deletions for a base peer after a flush: apart from the outbox, since no full copy makes good for them.
-        self._emptied = Outbox(outbox_max)
+        self._emptied: Outbox[str] = Outbox(outbox_max)
         self._put_off: dict[tuple[str, bytes], Change] = {}
         self._floors_put_off: dict[str, None] = {}
         self._retry_at_ms = 0
@@ -233,7 +233,7 @@ class Feed:
 
         Of these there are at most as many as an outbox holds; it keeps the rest until that is overwritten or expires.
         """
-        self.outbox.forget_store(store)
+        self.outbox.forget(store)
         self._traced.forget_store(store)
         room = self._emptied.limit - len(self._emptied)
         self._emptied.add(store, dict.fromkeys(islice(keys, room), change))
@@ -242,7 +242,7 @@ class Feed:
 
     def flushed(self, store: str) -> None:
         """Have an extended peer hear of a store's floor; what waits of the store is under it."""
-        self.outbox.forget_store(store)
+        self.outbox.forget(store)
         self._traced.forget_store(store)
         self._floors[store] = None
 

@@ -1,14 +1,17 @@
-"""The keys that one peer must still hear of, each once, oldest first, bounded."""
+"""The outbox: the keys that a replica of any level, or the log on disk, must still hear of, each once, oldest first."""
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from itertools import islice, repeat
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
+
+Group = TypeVar("Group")
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
@@ -54,11 +57,11 @@ def merged(first: Change, second: Change) -> Change:
     return Change(follows, second.stamp, second.floor)
 
 
-class Outbox:
-    """Keys by store. It names keys, not values: what is sent is what a key is when its turn comes.
+class Outbox(Generic[Group]):
+    """Keys by groups: by store, or by slot where a slot's keys travel together.
 
-    A generation of keys is taken while the next one gathers, so that taking is an iteration: a dictionary whose head is popped
-    again and again takes quadratic time.
+    It names keys, not values: what is sent is what a key is when its turn comes. A generation of a group's keys is taken while the
+    next one gathers, so that taking is an iteration: a dictionary whose head is popped again and again takes quadratic time.
 
     Args:
         limit: how many keys to hold; one more empties the outbox, and the peer needs a full copy.
@@ -70,8 +73,8 @@ class Outbox:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.overflows = 0
-        self._gathering: dict[str, dict[bytes, Change]] = {}
-        self._store = ""
+        self._gathering: OrderedDict[Group, dict[bytes, Change]] = OrderedDict()
+        self._group: Any = None
         self._taking: Iterator[tuple[bytes, Change]] = iter(())
         self._taking_count = 0
         self._count = 0
@@ -84,13 +87,13 @@ class Outbox:
         """Whether it is full by half."""
         return 2 * self._count > self.limit
 
-    def add(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
+    def add(self, group: Group, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
         """Add changed keys. Of ``whole`` the record or its deletion must be told, of ``deadlines`` the deadline alone.
 
         Returns:
             False where they did not fit: the outbox is empty now, and the peer needs a full copy.
         """
-        keys = self._gathering.setdefault(store, {})
+        keys = self._gathering.setdefault(group, {})
         before = len(keys)
         keys.update(whole)
         if deadlines:
@@ -104,36 +107,45 @@ class Outbox:
             return False
         return True
 
-    def pop(self) -> tuple[str, bytes, Change] | None:
-        """Take the next key: (store, key, change); None where there is none."""
+    def add_copies(self, group: Group, keys: Iterable[bytes]) -> None:
+        """Add keys that other nodes have changed, whatever the limit; what is known of a change that was made here stays."""
+        waiting = self._gathering.setdefault(group, {})
+        before = len(waiting)
+        for key in keys:
+            held = waiting.get(key)
+            if held is None or held.follows:
+                waiting[key] = COPIED
+        self._count += len(waiting) - before
+
+    def pop(self) -> tuple[Group, bytes, Change] | None:
+        """Take the next key: (group, key, change); None where there is none."""
         while True:
             for key, change in self._taking:
                 self._count -= 1
                 self._taking_count -= 1
                 # What is sent is the record as it is now: a later change of the same key goes with it.
-                gathering = self._gathering.get(self._store)
+                gathering = self._gathering.get(self._group)
                 later = gathering.pop(key, None) if gathering else None
                 if later is None:
-                    return self._store, key, change
+                    return self._group, key, change
                 self._count -= 1
-                return self._store, key, merged(change, later)
+                return self._group, key, merged(change, later)
             if not self._gathering:
                 return None
-            self._store = next(iter(self._gathering))
-            generation = self._gathering.pop(self._store)
+            self._group, generation = self._gathering.popitem(last=False)
             self._taking = iter(generation.items())
             self._taking_count = len(generation)
 
-    def pop_run(self, most: int) -> tuple[str, list[tuple[bytes, Change]]] | None:
-        """Take the next keys of one store: (store, [(key, change)]), ``most`` at most; None where there is none."""
+    def pop_run(self, most: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
+        """Take the next keys of one group: (group, [(key, change)]), ``most`` at most; None where there is none."""
         first = self.pop()
         if first is None:
             return None
-        store, key, change = first
+        group, key, change = first
         run = list(islice(self._taking, most - 1))
         self._count -= len(run)
         self._taking_count -= len(run)
-        gathering = self._gathering.get(store)
+        gathering = self._gathering.get(group)
         if gathering:
             for place, (other, earlier) in enumerate(run):
                 later = gathering.pop(other, None)
@@ -141,12 +153,18 @@ class Outbox:
                     self._count -= 1
                     run[place] = other, merged(earlier, later)
         run.insert(0, (key, change))
-        return store, run
+        return group, run
 
-    def forget_store(self, store: str) -> None:
-        """Drop what is held of a store: it was flushed."""
-        self._count -= len(self._gathering.pop(store, {}))
-        if store == self._store:
+    def pop_group(self) -> tuple[Group, dict[bytes, Change]]:
+        """Take all keys of the group that has waited longest; for who takes none singly."""
+        group, keys = self._gathering.popitem(last=False)
+        self._count -= len(keys)
+        return group, keys
+
+    def forget(self, group: Group) -> None:
+        """Drop what is held of a group: its store was flushed."""
+        self._count -= len(self._gathering.pop(group, {}))
+        if group == self._group:
             self._count -= self._taking_count
             self._taking_count = 0
             self._taking = iter(())

@@ -8,6 +8,7 @@ with a clock that is too far ahead, which is put off.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from hypercache.replication.stamps import halves, joined
@@ -69,6 +70,11 @@ def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b
 def stamp_in(record: QuorumRecord) -> int:
     """Return the stamp that an entry tells."""
     return joined(record.hlc & _CLOCK_MASK, record.origin)
+
+
+def latest_stamp_in(records: Iterable[QuorumRecord]) -> int:
+    """Return a stamp with the latest clock that some entries tell; 0 for none."""
+    return joined(max([each.hlc & _CLOCK_MASK for each in records], default=0), 0)
 
 
 def value_in(record: QuorumRecord) -> bytes | None:

@@ -124,3 +124,11 @@ def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[An
         return 0
     taken: int = _compiled.take_records(store, data, latest_ms, has_room)
     return taken
+
+
+def take_later(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
+    """Put the first records into a store, as long as each is later than what is held and no more; return how many they are."""
+    if not COMPILED or max([len(each.value) for each in records], default=0) >= AMENDED_VALUE_MIN_BYTES:
+        return 0
+    taken: int = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
+    return len(records) if taken < 0 else taken

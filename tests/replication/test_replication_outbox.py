@@ -63,7 +63,7 @@ def test_a_flushed_store_is_forgotten_in_the_midst_of_being_taken() -> None:
     outbox.add("b", {b"1": WHOLE})
     outbox.pop()
     outbox.add("a", {b"3": WHOLE})
-    outbox.forget_store("a")
+    outbox.forget("a")
     assert len(outbox) == 1
     assert drain(outbox) == [("b", b"1", WHOLE)]
 
@@ -103,7 +103,7 @@ def test_it_holds_what_was_added_and_not_yet_taken(steps: list[tuple[str, dict[b
             if taken is not None:
                 expected.remove(taken[:2])
         elif isinstance(step, str):
-            outbox.forget_store(step)
+            outbox.forget(step)
             expected = {each for each in expected if each[0] != step}
         else:
             outbox.add(*step)

@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import QUORUM_EXPIRE_COUNT
 from hypercache.replicas.quorum.comparing import Comparing
-from hypercache.replicas.quorum.outbox import QuorumOutbox, Told
+from hypercache.replicas.quorum.feed import QuorumFeed, Told
 from hypercache.replicas.quorum.own_copy import OwnCopy
 from hypercache.replicas.quorum.records import rewrite, stamp_of, told
 from hypercache.replicas.quorum.syncing import Syncing
 from hypercache.replicas.quorum.taking import Taking
 from hypercache.replicas.quorum.tenures import Tenures
+from hypercache.replication.outbox import COPIED
 from hypercache.replication.quorum import PendingWrites
+from hypercache.replication.records import stamp_in
 from hypercache.replication.takeover import SETTLED, Confirm, Pause, Phase, Probe, Serve, Settle, Take, Tenure
 from hypercache.slots import SLOTS, slot_of
 
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from hypercache.replication.views import Acting, SlotViews
     from hypercache.store import Store
     from hypercache.wire import Message
+    from hypercache.wire.messages import QuorumRecord
 
     Release = Callable[[str | None], None]
     Hear = Callable[[Tenure], list[Effect]]
@@ -77,7 +80,9 @@ class QuorumPrimary:
         self._levels = levels
         self._own = OwnCopy(node)
         self._outbox_max = outbox_max
-        self._outboxes: dict[int, QuorumOutbox] = {}
+        self._feeds: dict[int, QuorumFeed] = {}
+        # While all feeds are sent: what one was told of a key, for the others.
+        self._told: dict[bytes, tuple[Told, QuorumRecord]] = {}
         # The tenures that want to hear the time, and when.
         self._restless: dict[Tenure, float] = {}
 
@@ -216,9 +221,9 @@ class QuorumPrimary:
     def met(self, node_id: int) -> None:
         """Note that a node can be reached again."""
         self._restless.update((tenure, tenure.due) for tenure, _ in self.in_step.items() if node_id in tenure.acting.nodes)
-        outbox = self._outboxes.get(node_id)
-        if outbox is not None:
-            outbox.retry_at = 0.0
+        feed = self._feeds.get(node_id)
+        if feed is not None:
+            feed.retry_at = 0.0
         self.comparing.sweep(node_id, self._shared_with(node_id))
         self.stir()
 
@@ -255,9 +260,9 @@ class QuorumPrimary:
                 del self._restless[tenure]
         self.comparing.tick(now)
         self._fail(self.pending.overdue(now))
-        for node_id, outbox in self._outboxes.items():
-            if outbox.overflowed and self.is_linked(node_id):
-                outbox.overflowed = False
+        for node_id, feed in self._feeds.items():
+            if feed.overflowed and self.is_linked(node_id):
+                feed.overflowed = False
                 self.comparing.sweep(node_id, self._shared_with(node_id))
 
     def _is_quiet(self, tenure: Tenure) -> bool:
@@ -272,18 +277,28 @@ class QuorumPrimary:
         self.comparing.send()
         self.taking.send()
         now = self.now()
-        for outbox in self._outboxes.values():
-            if len(outbox):
-                outbox.send(now)
+        try:
+            for feed in self._feeds.values():
+                feed.send(now)
+        finally:
+            self._told.clear()
+
+    def told(self, slot: int, key: bytes, tenure: Tenure) -> tuple[Told, QuorumRecord]:
+        """Return what a key is now, for a feed that is being sent."""
+        found = self._told.get(key)
+        if found is None:
+            record = told(self.store, key)
+            found = self._told[key] = Told(slot, key, stamp_in(record), tenure), record
+        return found
 
     # Changes
 
     def changed(self, keys: Iterable[bytes]) -> None:
         """Have the others told what has changed here, and wait for a majority."""
-        store = self.store
+        store, tenures = self.store, self.tenures
         for key in keys:
             slot = slot_of(key)
-            tenure = self.tenures.get(slot)
+            tenure = tenures.get(slot)
             if tenure is None or tenure.phase not in SETTLED:
                 continue
             stamp = stamp_of(store, key)
@@ -291,43 +306,53 @@ class QuorumPrimary:
                 # It is gone without a trace, which the others could not be told.
                 stamp = store.next_stamp()
                 store.apply_delete(key, stamp)
-            if tenure.serves:
-                self._write(Told(slot, key, stamp, tenure))
-            self._tell_all(tenure, key)
+            if tenure.phase is Phase.SERVING:
+                self._write(slot, key, stamp, tenure)
+            self._tell_all(slot, key, tenure)
+        self.stir()
         # At once: what the disk is about to write has it already.
         self._own.wait()
 
-    def _write(self, change: Told) -> None:
+    def _write(self, slot: int, key: bytes, stamp: int, tenure: Tenure) -> None:
         """Wait until a majority of the replicas holds a change; this node is one of them."""
         waits = self._own.waits
-        self._release(self.pending.write(change.slot, change.key, change.stamp, held=not waits))
+        if done := self.pending.write(slot, key, stamp, held=not waits):
+            self._release(done)
         if waits:
-            self._own.then((change.key,), partial(self._holds, change))
+            self._own.then((key,), partial(self._holds, Told(slot, key, stamp, tenure)))
 
     def _holds(self, change: Told, about: object) -> None:
-        if self.in_step.is_in(change.slot, change.tenure):
-            self.acknowledged(self.own_id, change)
+        self.acknowledged(self.own_id, (change,))
 
-    def _tell_all(self, tenure: Tenure, key: bytes) -> None:
+    def _tell_all(self, slot: int, key: bytes, tenure: Tenure) -> None:
+        keys = {key: COPIED}
         for node_id in tenure.acting.nodes:
             if node_id != self.own_id:
-                outbox = self._outboxes.get(node_id)
-                if outbox is None:
-                    outbox = self._outboxes[node_id] = QuorumOutbox(node_id, self, self._outbox_max)
-                outbox.add(key)
-        self.stir()
+                feed = self._feeds.get(node_id)
+                if feed is None:
+                    feed = self._feeds[node_id] = QuorumFeed(node_id, self, self._outbox_max)
+                feed.add(slot, keys)
 
     def supersede(self, slot: int, tenure: Tenure, key: bytes, above: int) -> None:
         """Write what is held here of a key under a stamp that is later than one of another node."""
         store = self.store
         stamp = rewrite(store, key, told(store, key), above)
         if self.pending.is_pending(slot, key):
-            self._write(Told(slot, key, stamp, tenure))
-        self._tell_all(tenure, key)
+            self._write(slot, key, stamp, tenure)
+        self._tell_all(slot, key, tenure)
+        self.stir()
 
-    def acknowledged(self, node_id: int, change: Told) -> None:
-        """Note that a node holds a change."""
-        self._release(self.pending.acknowledged(change.slot, change.key, node_id, change.stamp))
+    def acknowledged(self, node_id: int, changes: Iterable[Told]) -> None:
+        """Note that a node holds changes; those of a former tenure count for nothing."""
+        pending, is_in = self.pending, self.in_step.is_in
+        done: list[object] = []
+        for change in changes:
+            if not pending.count:
+                break
+            if is_in(change.slot, change.tenure):
+                done += pending.acknowledged(change.slot, change.key, node_id, change.stamp)
+        # Last: who is answered may ask something else at once.
+        self._release(done)
 
     def held_later(self, node_id: int, change: Told, stamp: int) -> None:
         """Note that a node holds a key under a later stamp: what is held here is written above it."""

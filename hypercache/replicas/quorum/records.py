@@ -25,8 +25,8 @@ _U64_MASK: Final = (1 << 64) - 1
 
 def stamp_of(store: Store, key: bytes) -> int:
     """Return the stamp of a record or tombstone; 0 for neither."""
-    record = store.record(key)
-    return record.stamp if record is not None else store.tombstone(key)
+    # Nothing expires by itself in such a store: the table has the last word.
+    return store.table.stamp_of(key) or store.tombstone(key)
 
 
 def digest_of(store: Store, slot: int) -> int:

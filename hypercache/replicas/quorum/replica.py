@@ -15,7 +15,8 @@ from hypercache.limits import (
 )
 from hypercache.replicas.quorum.columns import digests_of_bytes, slots_as_bytes, slots_of_bytes
 from hypercache.replicas.quorum.records import amend, digests_of, known, stamp_of, take, told
-from hypercache.replication.records import AMENDED, RECORD_BYTES, TOMBSTONE, stamp_in
+from hypercache.replication.records import AMENDED, RECORD_BYTES, TOMBSTONE, latest_stamp_in, stamp_in
+from hypercache.replication.runs import take_later
 from hypercache.replication.stamps import halves, is_too_far_ahead, joined
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Status
@@ -105,7 +106,7 @@ class QuorumReplica:
         bounded = bool(keyspace.maxmemory or store.maxmemory)
         later = []
         # What one command has changed is taken whole, or not at all.
-        if is_too_far_ahead(max(map(stamp_in, message.records), default=0), store.now_ms, _SKEW_MAX_MS):
+        if is_too_far_ahead(latest_stamp_in(message.records), store.now_ms, _SKEW_MAX_MS):
             self.skewed += 1
             return QuorumWritten(Status.RETRY_LATER, ())
         if (
@@ -114,7 +115,9 @@ class QuorumReplica:
             and not (keyspace.make_room(store) or self._has_slack())
         ):
             return QuorumWritten(Status.RETRY_LATER, ())
-        for place, record in enumerate(message.records):
+        records = message.records
+        first = 0 if bounded else take_later(store, records, store.now_ms + _SKEW_MAX_MS)
+        for place, record in enumerate(records[first:], first):
             stamp = stamp_in(record)
             if bounded and record.kind != TOMBSTONE:
                 keyspace.make_room(store)

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from hypercache.limits import QUORUM_PULL_BYTES
-from hypercache.replicas.quorum.outbox import Told
+from hypercache.replicas.quorum.feed import Told
 from hypercache.replicas.quorum.records import stamp_of, told
 from hypercache.replication.records import RECORD_BYTES
 from hypercache.replication.stamps import joined
@@ -81,6 +81,4 @@ class Syncing:
         for tenure, slots in primary.in_step.sorted_still(tenures).items():
             primary.heard(tenure, slots, lambda each: each.heard(node_id, each.acting.tenure))
             primary.comparing.confirmed(confirming.intersection(slots), node_id)
-        for change in pending:
-            if primary.in_step.is_in(change.slot, change.tenure):
-                primary.acknowledged(node_id, change)
+        primary.acknowledged(node_id, pending)
