@@ -47,6 +47,8 @@ cdef class Engine:
     cdef size_t arrived
     # `relays`: it would be plain, and the router sends all commands on.
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
+    # Whether `run_through` has its pending batch leave.
+    cdef bint feeding
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
@@ -121,9 +123,7 @@ cdef class Engine:
         try:
             # Whoever calls this may have changed the session.
             self.look_again()
-            self.run(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
-            if self.pending is not None:
-                (<Post>self.router.post).flush()
+            self.run_through(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
             if self.long_texts is None:
                 return PyBytes_FromStringAndSize(out.at, out.size)
             pieces = self.pieces_of(&out)
@@ -145,6 +145,20 @@ cdef class Engine:
             pieces.append(PyBytes_FromStringAndSize(out.at + at, out.size - at))
         self.long_texts = None
         return pieces
+
+    cdef int run_through(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
+        """Run what was read, and have what waits for others leave; go on where that is answered at once."""
+        self.run(data, size, now_ms, out)
+        while self.pending is not None:
+            self.feeding = True
+            try:
+                (<Post>self.router.post).flush()
+            finally:
+                self.feeding = False
+            if self.pending is None or self.pending.missing:
+                break
+            self.run(NULL, 0, now_ms, out)
+        return 0
 
     cdef int run(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
         """Run what was read, behind what waits."""
@@ -272,7 +286,7 @@ cdef class Engine:
                 if played:
                     played -= 1
                     continue
-                if others is None and self.owns != NULL and is_away(self, &requests[at]) and set_out(self, base, size, requests, at, found):
+                if others is None and self.sets_out(base, size, requests, at, found):
                     return reader.leave(self.pending.end_at)
                 # Behind one for another node all go that way: what is for others leaves together, and keeps its order with the
                 # rest.
@@ -340,6 +354,16 @@ cdef class Engine:
             self.hand_over(others, read, out)
             read = 0
         return reader.begin
+
+    cdef inline bint sets_out(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
+        """Make a pending batch of the requests from a place on, where they are for other nodes, a guard or a log, and may be one."""
+        if self.table.direct:
+            return self.owns != NULL and is_away(self, &requests[at]) and set_out(self, base, size, requests, at, found)
+        if self.router is None:
+            return False
+        if self.table.logged:
+            return set_out_for_log(self, base, size, requests, at, found)
+        return self.table.guarded and set_out(self, base, size, requests, at, found)
 
     cdef int run_odd(self, const char* base, size_t size, Output* out) except -2:
         """Have a request read that is unusual; return WHOLE where that went well."""
@@ -728,7 +752,7 @@ cdef class Engine:
         cdef Argument* key = &self.reader.arguments[request.first + 1]
         cdef Record* record = table.find_in(request.slot, request.hashed, key.at, key.size)
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
-            if table.lapsed is not None or (table.dirty is not None and not table.alone):
+            if table.lapsed is not None or table.guarded or (table.dirty is not None and not table.alone):
                 return False
             table.remove(key.at, key.size, request.slot, request.hashed)
             table.expired += 1

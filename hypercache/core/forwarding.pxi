@@ -30,6 +30,8 @@ cdef class Post:
 
     cdef object send, reads
     cdef dict bundles
+    # What guards and logs are to hear of (`gates.pxi`).
+    cdef list gated
     # How many commands there are, and how long they are.
     cdef int count
     cdef size_t size
@@ -42,6 +44,7 @@ cdef class Post:
         self.send = send
         self.reads = reads
         self.bundles = {}
+        self.gated = []
 
     cdef Bundle bundle_for(self, node, store, bint resp3, bint writes):
         key = (node, store, resp3, writes)
@@ -53,11 +56,18 @@ cdef class Post:
     cdef int flush(self) except -1:
         """Send all there is, unless somebody puts something in: who does that sends it."""
         cdef dict bundles
-        while self.bundles and not (self.busy or self.at_door):
+        while (self.bundles or self.gated) and not (self.busy or self.at_door):
             bundles, self.bundles = self.bundles, {}
+            gated, self.gated = self.gated, []
             self.count = self.size = 0
             for bundle in bundles.values():
                 self.send(bundle)
+            self.busy += 1
+            try:
+                for batch in gated:
+                    (<GatedBatch>batch).ask()
+            finally:
+                self.busy -= 1
         return 0
 
 
@@ -259,6 +269,8 @@ cdef class PendingBatch:
     cdef bint writes
     # The replies to what ran here.
     cdef Output own
+    # Reads that a log has let run; None where there are none.
+    cdef GatedBatch reads
     cdef int64_t since_ns
     # Who goes on with the connection; None where that is not compiled code.
     cdef Door door
@@ -292,12 +304,22 @@ cdef class PendingBatch:
                 return False
         return True
 
+    cdef int begin(self) except -1:
+        """Have the connection wait for it."""
+        self.since_ns = monotonic_ns()
+        self.engine.pending = self
+        self.engine.waits = True
+        return 0
+
     cdef int end(self) except -1:
         """Have the connection go on: all replies are there."""
         cdef Engine engine = self.engine
         if engine.pending is not self:
             # The connection is gone.
             self.forwarded_batches = None
+            return 0
+        if engine.feeding:
+            # It goes on by itself, behind the replies that it has made.
             return 0
         if self.door is not None and not engine.finishing and self.door.lines[self.fd] is self.line:
             self.door.run(self.fd, self.line, NULL, 0)
@@ -310,14 +332,23 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     """Have the requests from a place on run where their keys are, and those that follow; False where that is for Python, and nothing was done."""
     cdef Reader reader = engine.reader
     cdef PendingBatch pending
+    cdef GatedBatch gated = None
     cdef Post post
     cdef list long_texts = engine.long_texts
     cdef size_t long_bytes = engine.long_bytes, begin = requests[at].begin
     cdef int place, status = WHOLE
     cdef bint writes = False, are_gets = engine.relays
-    if not (engine.plain or engine.relays) or engine.core.paused or not engine.table.direct or engine.queue is not None or engine.clustered:
+    cdef bint guarded = engine.table.guarded
+    if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
         return False
-    if engine.primaries is None:
+    if guarded:
+        if not is_on_one_key(engine, &requests[at]):
+            return False
+        engine.see_owned()
+        engine.primaries = engine.router.passes_on_guarded(engine.session)
+    elif engine.clustered:
+        return False
+    elif engine.primaries is None:
         engine.primaries = engine.router.passes_on(engine.session)
     if not engine.primaries:
         return False
@@ -333,9 +364,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
         pending = joined_reads(engine, post, reads, requests, at, found)
         if pending is not None:
             pending.end_at = requests[found - 1].end
-            pending.since_ns = monotonic_ns()
-            engine.pending = pending
-            engine.waits = True
+            pending.begin()
             return True
     if post.count > POST_COUNT or post.size > POST_BYTES:
         post.flush()
@@ -347,18 +376,21 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     try:
         while at < found:
             for place in range(at, found):
-                if requests[place].end - begin > PENDING_BATCH_BYTES and (place > at or pending.count):
-                    # The rest is for the next pending batch; a single one may be longer.
+                if requests[place].end - begin > PENDING_BATCH_BYTES:
+                    # The rest is for the next pending batch.
                     found = place
                     status = MORE
                     break
             if found == at:
                 break
-            put_in(post, pending, base, &requests[at], found - at)
+            if put_in(post, pending, base, &requests[at], found - at):
+                if guarded and gated is None:
+                    gated = GatedBatch(pending, post)
+                run_all_own(pending, gated, &requests[at], found - at)
             if reads is not None:
                 open_reads(engine, post, pending, reads, &requests[at], found - at)
             pending.end_at = requests[found - 1].end
-            if status != WHOLE or not pending.is_last():
+            if status != WHOLE or not pending.is_last() or pending.own.size > engine.replies_max:
                 break
             reader.keep_arguments()
             at = 0
@@ -375,9 +407,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     finally:
         post.busy -= 1
         engine.long_texts, engine.long_bytes = long_texts, long_bytes
-    pending.since_ns = monotonic_ns()
-    engine.pending = pending
-    engine.waits = True
+    pending.begin()
     return True
 
 
@@ -440,20 +470,29 @@ cdef inline bint is_away(Engine engine, Request* request) noexcept:
     return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
 
 
-cdef inline bint is_passed_on(Engine engine, Request* request) except -1:
+cdef inline bint is_own(Engine engine, Request* request) noexcept:
+    return engine.owns == NULL or engine.owns[request.slot]
+
+
+cdef inline bint is_on_one_key(Engine engine, Request* request) noexcept:
+    """Say whether a command is on one key and nothing else, answers at once, and may surely be run by its client."""
     cdef Core core = engine.core
     cdef int op = request.op
-    if op < 0 or not core.has_slot[op] or not core.on_data[op] or core.blocks[op] or engine.reader.texts is not None:
+    if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.texts is not None:
         return False
-    if request.count < 2 or not core.least[op] <= request.count <= core.most[op]:
+    if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.least[op] <= request.count <= core.most[op]:
         return False
-    if engine.allows != NULL and not engine.has_right(request):
+    if not (core.has_slot[op] or (MGET <= op <= TOUCH and request.count == 2)):
         return False
-    return engine.owns[request.slot] or <bint>engine.primaries[request.slot]
+    return engine.allows == NULL or engine.has_right(request)
 
 
-cdef int put_in(Post post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
-    """Put commands for other nodes into their bundles, then run those that are for this one."""
+cdef inline bint is_passed_on(Engine engine, Request* request) except -1:
+    return is_on_one_key(engine, request) and (is_own(engine, request) or <bint>engine.primaries[request.slot])
+
+
+cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
+    """Put commands for other nodes into their bundles; return whether there are some for this one."""
     cdef Engine engine = pending.engine
     cdef ForwardedBatch forwarded_batch
     cdef Bundle bundle
@@ -463,7 +502,7 @@ cdef int put_in(Post post, PendingBatch pending, const char* base, Request* requ
     for at in range(count):
         request = &requests[at]
         engine.last_op = request.op
-        if engine.owns[request.slot]:
+        if is_own(engine, request):
             pending.add(-1, request.op)
             own = True
             continue
@@ -492,11 +531,19 @@ cdef int put_in(Post post, PendingBatch pending, const char* base, Request* requ
             bundle.written.append(sole_key(engine, request))
         pending.add(which, request.op)
     engine.runs += count
-    if own:
-        for at in range(count):
-            engine.fetch_ahead(requests, at, count)
-            if engine.owns[requests[at].slot]:
-                run_own(engine, &requests[at], &pending.own)
+    return own
+
+
+cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, int count) except -1:
+    """Run those that are for this node. ``gated`` hears of them, where the store has a guard."""
+    cdef Engine engine = pending.engine
+    cdef int at
+    for at in range(count):
+        engine.fetch_ahead(requests, at, count)
+        if is_own(engine, &requests[at]):
+            run_own(engine, &requests[at], &pending.own)
+            if gated is not None:
+                gated.add(&requests[at], engine.list_of(&requests[at]))
     return 0
 
 
@@ -505,7 +552,10 @@ cdef int run_own(Engine engine, Request* request, Output* out) except -1:
     cdef Core core = engine.core
     cdef bytes text
     if not engine.execute(request, out):
-        reply = engine.other.call_here(core.entries[request.op], engine.list_of(request))
+        call = engine.other.call_here
+        if engine.table.guarded:
+            call = engine.router.bounded(engine.session, call)
+        reply = call(core.entries[request.op], engine.list_of(request))
         for text in ((reply,) if type(reply) is bytes else reply):
             add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
@@ -533,10 +583,15 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
     engine.waits = engine.other.stalled
     if engine.relays:
         engine.session.seen = (<Post>engine.router.post).reads.number
+    if pending.reads is not None:
+        run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     for at in range(pending.count):
         core.note_one(pending.stops[at].op, took)
-    if len(pending.forwarded_batches) == 1 and pending.own.at == NULL:
+    if not pending.forwarded_batches:
+        if pending.own.size:
+            add(out, pending.own.at, pending.own.size)
+    elif len(pending.forwarded_batches) == 1 and pending.own.at == NULL:
         forwarded_batch = pending.forwarded_batches[0]
         add_slice(engine, forwarded_batch, forwarded_batch.end, out)
     else:

@@ -332,7 +332,7 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
     out = engine.core.take_output()
     try:
         engine.look_again()
-        engine.run(<const char*>at + head, frame.size - head, line.now_ms, &out)
+        engine.run_through(<const char*>at + head, frame.size - head, line.now_ms, &out)
         if engine.long_texts is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.longest[COMMAND_REPLY]:
             line.answer(COMMAND_REPLY, frame.exchange, out.at, out.size)
             desk.served(out.size)

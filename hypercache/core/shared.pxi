@@ -18,6 +18,7 @@ cdef frozenset _NOTHING = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
 
 cdef class Door
 cdef class PendingBatch
+cdef class GatedBatch
 cdef class Line
 cdef class PeerLine
 cdef class Stage

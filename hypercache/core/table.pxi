@@ -61,7 +61,7 @@ cdef class Table:
     cdef Position hand
     cdef uint32_t hand_place
     cdef public object dirty, received, lapsed, owned, tombstones
-    cdef public bint alone, direct, counts_uses
+    cdef public bint alone, direct, guarded, logged, counts_uses
     # How many frozen copies are being read: meanwhile nothing changes in place.
     cdef public int copies
     cdef public int64_t hits, misses, expired, evicted

@@ -59,6 +59,7 @@ if TYPE_CHECKING:
 
 
 _VERSION_BITS: Final = 31
+_NOWHERE: Final = (NOBODY,) * SLOTS
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: no replica of it is there"
 TOO_MANY_PENDING: Final = "TRYAGAIN too many changes wait for a majority of their replicas already"
 _UNREACHED: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
@@ -248,6 +249,31 @@ class Router:
             return ()
         return () if session.server.aside.away or session.tracking is not None else self.primaries(store)
 
+    def passes_on_guarded(self, session: Session) -> tuple[int, ...]:
+        """Do as `passes_on` for a store with a guard, for this moment; 0 for slots of other nodes where these want more care."""
+        store: Any = session.store
+        if self.halted or session.readonly or session.tracking is not None:
+            return ()
+        if store.pressure is not None and not store.pressure.admits(store, session.server.table.commands["set"]):
+            return ()
+        # Commands of several clients share one answer: a slot without a majority would hold up those of others.
+        shares = not (session.forwarded or self._redirects(session))
+        if store.level == "async":
+            if self.waiting is not None:
+                return ()
+        elif self._quorum is None or not self._quorum.serves_all(store):
+            return ()
+        else:
+            shares = shares and self._quorum.has_majorities
+        return self.primaries(store) if shares else _NOWHERE
+
+    def bounded(self, session: Session, call: Call) -> Call:
+        """Return what runs a command here, unless it would make a value that the store cannot tell its replicas."""
+        store: Any = session.store
+        if self._quorum is None or self._quorum_of(store) is None:
+            return call
+        return bounded(session.server, call, self._quorum.value_max)
+
     def _until(self, session: Session) -> float:
         """Return until when a client's commands may wait here for room: one at another node must hear of them in time."""
         return self._clock.seconds() + self._timeout * FORWARD_WAIT_SHARE if session.forwarded else 0.0
@@ -431,9 +457,7 @@ class Router:
         store: Any = session.store
         entries = [piece.entry for piece in pieces]
         requests = [piece.request for piece in pieces]
-        call = pieces[0].sink.call
-        if self._quorum is not None and self._quorum_of(store) is not None:
-            call = bounded(session.server, call, self._quorum.value_max)
+        call = self.bounded(session, pieces[0].sink.call)
 
         def done(replies: list[bytes]) -> None:
             moved = []

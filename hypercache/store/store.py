@@ -199,9 +199,14 @@ class Store(Parted):
         self.awaited: Awaited | None = None
 
     def judge(self) -> None:
-        """See whether nothing but the table decides about commands now."""
-        conditions = self._events, self._log, self._guard, self._source, self._pressure, self._arbiter, self._backing
-        self.table.direct = self._expires_alone and not self._ttl_ms and all(each is None for each in conditions)
+        """See whether nothing but the table decides about commands now, or only a guard besides, or a log."""
+        table = self.table
+        plain = not self._ttl_ms and all(
+            each is None for each in (self._events, self._log, self._source, self._arbiter, self._backing)
+        )
+        table.direct = plain and self._expires_alone and self._guard is None and self._pressure is None
+        table.guarded = plain and self._guard is not None
+        table.logged = self._log is not None
 
     @property
     def expires_alone(self) -> bool:

@@ -127,14 +127,14 @@ class Table:
         self.counts_uses = False  # whether a record's uses are counted, and not its last use alone noted
         self.used_bytes = TABLE_BYTES  # about what the records take of memory
         self.copies = 0  # how many frozen copies share values with it; here none does
-        # `dirty`, `received`, `lapsed`, `owned`, `tombstones`, `alone`, `direct`, `hits`, `misses`, `expired`, `evicted`, `policy`,
-        # `samples`, `limit`: what a store keeps here since compiled commands need it (`hypercache.store.Store`).
+        # `dirty`, `received`, `lapsed`, `owned`, `tombstones`, `alone`, `direct`, `guarded`, `logged`, `hits`, `misses`, `expired`,
+        # `evicted`, `policy`, `samples`, `limit`: what compiled commands need of a store (`hypercache.store.Store`).
         self.dirty: dict[bytes, int] | None = None
         self.received: dict[bytes, int] | None = None
         self.lapsed: dict[bytes, int] | None = None
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
-        self.alone = self.direct = False
+        self.alone = self.direct = self.guarded = self.logged = False
         self.hits = self.misses = self.expired = self.evicted = 0
         self.policy, self.samples, self.limit = 0, 5, 0
         self._origin = origin

@@ -40,11 +40,13 @@ _Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
 _NOBODY: Final[_Writer] = (1, lambda replies: None)
 """Who waits for an eviction."""
 
-_FIRST_WRITES: Final = """
-append bitfield bitop copy decr decrby del expire expireat flushall flushdb getdel getex getset incr incrby
-incrbyfloat move mset msetnx persist pexpire pexpireat psetex rename renamenx set setbit setex setnx setrange
-unlink
-"""
+_FIRST_WRITES: Final = frozenset(
+    (
+        "append", "bitfield", "bitop", "copy", "decr", "decrby", "del", "expire", "expireat", "flushall", "flushdb", "getdel",
+        "getex", "getset", "incr", "incrby", "incrbyfloat", "move", "mset", "msetnx", "persist", "pexpire", "pexpireat", "psetex",
+        "rename", "renamenx", "set", "setbit", "setex", "setnx", "setrange", "unlink",
+    )
+)  # fmt: skip
 """The writes that every version runs that keeps stores of level raft; later ones know further (`Capability.TYPES`)."""
 
 
@@ -181,14 +183,15 @@ class _StoreLog:
 
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
         """Refuse what is too large for an entry, and writes that other members may not know."""
-        if "write" in entry.flags and (refusal := self._gateway.write_refusal()):
+        writes = "write" in entry.flags
+        if writes and (refusal := self._gateway.write_refusal()):
             return refusal
         if sum(map(len, request)) > RAFT_COMMAND_MAX_BYTES:
             return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
-        if "write" in entry.flags and not entry.logged:
+        if writes and not entry.logged:
             return f"ERR '{entry.name}' comes from a plug-in; it does not run on a store of level raft"
         wanted = entry.wants(request) if entry.wants is not None else ""
-        if "write" in entry.flags and entry.name not in _FIRST_WRITES.split():
+        if writes and entry.name not in _FIRST_WRITES:
             wanted = wanted or "TYPES"
         if wanted and not self._gateway.all_can(wanted):
             return f"ERR '{entry.name}' runs on a store of level raft when all nodes of the cluster have this version"

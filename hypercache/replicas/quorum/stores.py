@@ -71,6 +71,7 @@ class QuorumStores(Sink):
         lease: its lease.
         stores: by name.
         value_max: as given.
+        has_majorities: whether it reached a majority of every slot's replicas when it looked last.
         keeping: what is kept of the stores over a restart.
         replay: runs commands on a copy of a value, for changes of long ones; None where this node cannot, and gets them whole.
         wants_lease: called often while there are stores.
@@ -97,6 +98,7 @@ class QuorumStores(Sink):
         self.lease = Lease(lease)
         self.stores: dict[str, QuorumStore] = {}
         self.value_max = value_max
+        self.has_majorities = False
         self.keeping: Keeping = Forgetful()
         self.replay: Replay | None = None
         self.wants_lease: Callable[[], None] = _nobody
@@ -230,6 +232,11 @@ class QuorumStores(Sink):
         if self.holds_lease():
             return store.primary.unserved
         return self._ring.committed.owned_by(store.replicas)
+
+    def serves_all(self, store: Any) -> bool:
+        """Say whether a command may run at this moment, whichever of this node's slots of a store it is on."""
+        part = self.of(store)
+        return part is not None and self.holds_lease() and not part.primary.pending.is_full and 1 not in part.primary.unserved
 
     # The parts' node (`hypercache.replicas.quorum.node.QuorumNode`)
 
@@ -367,7 +374,8 @@ class QuorumStores(Sink):
         now = self.seconds()
         self._look_at_links()
         self._mind_deletions(now)
-        if not self._is_cut_off():
+        self.has_majorities, cut_off = self._reach()
+        if not cut_off:
             self._cut_off_since = None
         elif self._cut_off_since is None:
             self._cut_off_since = now
@@ -379,16 +387,18 @@ class QuorumStores(Sink):
         self._changes.poke()
         self._send()
 
-    def _is_cut_off(self) -> bool:
-        """Say whether others could serve a slot for lack of whose majority this node cannot: they are there, and not reached."""
+    def _reach(self) -> tuple[bool, bool]:
+        """Say whether this node reaches a majority for every slot, and whether others could serve one that it cannot for that."""
         view = self._ring.committed
         there = view.live | view.syncing
         reached = {node_id for node_id in there if node_id == self.own_id or self.is_linked(node_id)}
-        if reached == there:
-            return False
+        if reached.issuperset(view.everyone()):
+            return True, False
         counts = {store.replicas for store in self.stores.values()}
-        lists = {order[:count] for order in view.table.orders for count in counts}
-        return any(self.own_id in nodes and is_majority(there, nodes) and not is_majority(reached, nodes) for nodes in lists)
+        lacking = [
+            nodes for nodes in {order[:count] for order in view.table.orders for count in counts} if not is_majority(reached, nodes)
+        ]
+        return not lacking, any(self.own_id in nodes and is_majority(there, nodes) for nodes in lacking)
 
     def _mind_deletions(self, now: float) -> None:
         """Let deletions be forgotten only while nobody is away: who comes back with a record would bring it back to life."""

@@ -247,15 +247,15 @@ def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: 
 
 def test_a_value_that_no_frame_holds_is_refused_before_it_is_written(whole: Cluster) -> None:
     for node in whole.nodes:
-        node.quorum.value_max = 1000
+        node.quorum.value_max = 2_000_000
     client = whole.nodes[0].client()
-    assert client.run("set", "k", "x" * 1001).startswith(b"-ERR a value of a store of level quorum has at most 1000 bytes")
-    assert client.run("set", "k", "x" * 900) == b"+OK\r\n"
+    assert client.run("set", "k", "x" * 2_000_001).startswith(b"-ERR a value of a store of level quorum has at most 2000000 bytes")
+    assert client.run("set", "k", "x" * 1_999_900) == b"+OK\r\n"
     assert client.run("append", "k", "x" * 200).startswith(b"-ERR")
-    assert client.run("setrange", "k", 2000, "x").startswith(b"-ERR")
-    assert client.run("strlen", "k") == b":900\r\n"
+    assert client.run("setrange", "k", 3_000_000, "x").startswith(b"-ERR")
+    assert client.run("strlen", "k") == b":1999900\r\n"
     for node in whole.nodes:
-        node.quorum.value_max = 1 << 20
+        node.quorum.value_max = 1 << 30
 
 
 def test_a_deadline_that_has_passed_is_a_write_of_the_primary(cluster: Cluster) -> None:
@@ -451,3 +451,15 @@ def test_a_replica_is_told_whole_what_a_command_has_changed(cluster: Cluster) ->
         held.setdefault(node_id, {}).update(records)
         assert len({held[node_id].get(name) for name in names}) == 1
     assert len(held) == 2
+
+
+def test_clients_share_no_message_while_a_slot_may_be_without_its_majority(net: Network) -> None:
+    cluster = Cluster(net)
+    cluster.make(replicas=2)
+    node = cluster.nodes[0]
+    session = node.client().session
+    net.until(lambda: any(node.router.passes_on_guarded(session)), 1)
+    net.cut(node, cluster.nodes[2])
+    net.reset(node, cluster.nodes[2])
+    net.until(lambda: not any(node.router.passes_on_guarded(session)), 0.5)
+    assert node.quorum.holds_lease()

@@ -1,0 +1,170 @@
+# Requests on a store whose replies wait for something: for a guard (majorities, the disk) behind their run, or for the Raft log.
+#
+# They make a pending batch, as those for other nodes do (`forwarding.pxi`). Guards and logs hear of the batches of all connections when
+# the door's round is over, so what the round has changed is one message to each replica, or one entry. `hypercache.resp.running` and
+# `hypercache.resp.engine` have the same in Python, for commands on several keys and for clients of whom more is to be known.
+
+cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
+cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
+
+
+@cython.final
+cdef class GatedBatch:
+    """Those commands of a pending batch that are this node's, on a store with a guard or a log."""
+
+    cdef PendingBatch pending
+    cdef Post post
+    cdef object guard, log
+    # Which slots were served here when the commands ran, and theirs.
+    cdef object owned
+    cdef list entries, requests, slots
+    cdef int resp
+
+    def __cinit__(self, PendingBatch pending, Post post):
+        cdef Engine engine = pending.engine
+        self.pending, self.post = pending, post
+        self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
+        self.resp = 3 if engine.resp3 else 2
+        self.entries, self.requests, self.slots = [], [], []
+        pending.missing += 1
+        post.gated.append(self)
+
+    cdef int add(self, Request* request, list arguments) except -1:
+        self.entries.append(self.pending.engine.core.entries[request.op])
+        self.requests.append(arguments)
+        self.slots.append(request.slot)
+        return 0
+
+    cdef int ask(self) except -1:
+        """Have the guard hold the replies, or the log take the commands."""
+        cdef Engine engine
+        try:
+            self.hand_in()
+        except Exception as failure:
+            # One bug must not leave the other clients of the round without replies.
+            if self.pending is not None:
+                engine = self.pending.engine
+                self.applied([engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries))
+        return 0
+
+    cdef int hand_in(self) except -1:
+        if self.log is None:
+            # Nobody waits for the changes of a slot that was given up since.
+            if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
+                self.released(_LOST_WRITE if self.pending.writes else _LOST_READ)
+            elif not self.guard.hold(self.entries, self.requests, self.released):
+                self.released(None)
+        elif self.pending.writes:
+            self.log.write(self.resp, self.requests, self.applied)
+        else:
+            self.log.read(self.cleared)
+        return 0
+
+    def released(self, fault):
+        """Let the replies go; with an error line, that goes in the place of each."""
+        if fault is None:
+            self.end()
+        else:
+            self.applied(fault)
+
+    def applied(self, outcome):
+        """Take a reply for each command, or one error line."""
+        cdef Engine engine = self.pending.engine
+        cdef bytes reply
+        if type(outcome) is str:
+            outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
+        self.pending.own.size = 0
+        for entry, reply in zip(self.entries, outcome):
+            add_reply(engine, entry, reply, &self.pending.own)
+        self.end()
+
+    def cleared(self, fault):
+        """Have the reads run when their connection goes on: the log has nothing that they must see any more."""
+        if fault is None:
+            self.pending.reads = self
+        self.released(fault)
+
+    cdef int end(self) except -1:
+        cdef PendingBatch pending = self.pending
+        # It may know this one.
+        self.pending = None
+        pending.missing -= 1
+        if not pending.missing:
+            pending.end()
+        return self.post.flush()
+
+
+cdef int add_reply(Engine engine, entry, bytes reply, Output* out) except -1:
+    if PyBytes_AS_STRING(reply)[0] == c"-":
+        engine.core.server.count_error(entry, reply)
+    return add(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
+
+
+cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+    """Have the log take the requests from a place on, all writes or all reads; False where that is for Python, and nothing was done."""
+    cdef Core core = engine.core
+    cdef PendingBatch pending = None
+    cdef GatedBatch gated
+    cdef Request* request
+    cdef size_t begin = requests[at].begin
+    cdef int status = WHOLE
+    cdef bint writes
+    if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[at]):
+        return False
+    writes = core.writes[requests[at].op]
+    for place in range(at, found):
+        if not is_on_one_key(engine, &requests[place]) or core.writes[requests[place].op] != writes:
+            return False
+    log = engine.store.log
+    while at < found:
+        request = &requests[at]
+        if not is_on_one_key(engine, request) or core.writes[request.op] != writes or request.end - begin > PENDING_BATCH_BYTES:
+            break
+        arguments = engine.list_of(request)
+        if log.refuses(core.entries[request.op], arguments) is not None or (core.grows[request.op] and not has_room_in_log(engine)):
+            break
+        if pending is None:
+            core.note_ran()
+            pending = PendingBatch(engine)
+            pending.writes = writes
+            gated = GatedBatch(pending, engine.router.post)
+        gated.add(request, arguments)
+        pending.add(-1, request.op)
+        pending.end_at = request.end
+        at += 1
+        if at == found and status == WHOLE:
+            engine.reader.keep_arguments()
+            at, found = 0, engine.read_batch(base, size, requests, &status)
+    if pending is None:
+        return False
+    engine.last_op = pending.stops[pending.count - 1].op
+    engine.runs += pending.count
+    pending.begin()
+    return True
+
+
+cdef inline bint has_room_in_log(Engine engine) except -1:
+    """Say whether there is room for a write. Nothing is evicted here: entries do that."""
+    return not (engine.table.limit or engine.core.memory.bound) or engine.core.keyspace.make_room(engine.store)
+
+
+cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1:
+    """Run the reads that a log has let run; Python asks it again for those that something has come in the way of."""
+    cdef GatedBatch reads = pending.reads
+    cdef int at = 0
+    call = engine.other.call_here
+    while at < pending.count and not engine.core.paused and engine.store.log is reads.log:
+        if out.size + engine.long_bytes > engine.replies_max:
+            break
+        reply = call(reads.entries[at], reads.requests[at])
+        if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
+            add_reply(engine, reads.entries[at], reply, out)
+        else:
+            for text in (reply,) if type(reply) is bytes else reply:
+                engine.add_text(text, out)
+        at += 1
+    if at < pending.count:
+        engine.runs -= pending.count - at
+        pending.count = at
+        engine.hand_over(reads.requests[at:], PENDING_BATCH_BYTES, out)
+    return 0
