@@ -24,6 +24,7 @@ _MOVED: Final = {
     "hypercache.quorum": "hypercache.replicas.quorum",
     "hypercache.raft_stores": "hypercache.consensus.stores",
     "hypercache.tracing": "hypercache.net.tracing",
+    "hypercache.wire.checksum": "hypercache.core.checksum",
 }
 """Each holds for what lies below it, too."""
 

@@ -23,6 +23,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from os import urandom
 from random import Random
+from sys import intern
 
 from hypercache.limits import AMENDED_VALUE_MIN_BYTES
 from hypercache.values.dump import VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
@@ -33,7 +34,6 @@ from hypercache.values.sets import Set
 from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
-from hypercache.wire.messages import CommandReply, ReplicateResponse
 from hypercache.values import Encoded, compacted, decoded, dwindles, measured, type_coded, type_of
 
 # By code.
@@ -95,3 +95,4 @@ include "door.pxi"
 include "pushes.pxi"
 include "links.pxi"
 include "replicating.pxi"
+include "layouts.pxi"

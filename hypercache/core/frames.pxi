@@ -8,7 +8,7 @@ from cpython.memoryview cimport PyMemoryView_FromMemory
 from cpython.buffer cimport PyBUF_READ
 
 from hypercache.limits import PERSIST_PART_BYTES
-from hypercache.wire.checksum import crc32 as crc32_of_long
+from hypercache.core.checksum import crc32 as crc32_of_long
 
 cdef extern from *:
     """

@@ -47,6 +47,9 @@ cdef class PeerLine:
     """
 
     cdef object link, sealed
+    # Makes a CommandReply; the answer to records that were taken, and its frame for a base peer.
+    cdef object reply, success
+    cdef bytes success_frame
     cdef uint8_t version
     # What a base peer's SETs go to, and by which name, until Python has had a say; None where it must be asked.
     cdef Table table
@@ -69,6 +72,7 @@ cdef class PeerLine:
         cdef int type
         self.version = EXTENDED if extended else BASE
         self.link, self.sealed = link, sealed
+        self.reply, self.success, self.success_frame = link.REPLY, link.TAKEN, link.TAKEN.encode_frame()
         for type in range(256):
             self.longest[type] = min(<uint64_t>longest[type], <uint64_t>0xFFFFFFFF)
 
@@ -358,4 +362,4 @@ cdef bint take_command_reply(PeerLine line, Frame* frame) except -1:
     """Give replies to who waits for them."""
     if frame.flags != IS_NUMBERED | IS_REPLY:
         return False
-    return line.link.exchanges.answer(frame.exchange, CommandReply(PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)))
+    return line.link.exchanges.answer(frame.exchange, line.reply(PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)))

@@ -11,10 +11,6 @@ cdef enum:
     REPLICATE_HEAD_BYTES = 18
 
 
-cdef object _TAKEN = ReplicateResponse(0, 0)
-cdef bytes _TAKEN_FRAME = _TAKEN.encode_frame()
-
-
 cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
     """Put records into their store. Where some are for Python, so is the message: it finds the others taken."""
     cdef const uint8_t* at = frame.body
@@ -70,7 +66,7 @@ cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
         hash_of(key.at, key.size),
         0,
     )
-    add(&line.out, PyBytes_AS_STRING(_TAKEN_FRAME), PyBytes_GET_SIZE(_TAKEN_FRAME))
+    add(&line.out, PyBytes_AS_STRING(line.success_frame), PyBytes_GET_SIZE(line.success_frame))
     line.answers[REPLICATE_RESPONSE] += 1
     return True
 
@@ -81,5 +77,5 @@ cdef bint take_records_taken(PeerLine line, Frame* frame) except -1:
     if frame.flags or frame.size % 4:
         return False
     for at in range(0, frame.size, 4):
-        line.link.exchanges.answer(hc_u32(frame.body + at), _TAKEN)
+        line.link.exchanges.answer(hc_u32(frame.body + at), line.success)
     return True

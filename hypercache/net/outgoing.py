@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from hypercache.core.checksum import crc32
 from hypercache.limits import (
     ANSWERS_DELAY_SECONDS,
     BATCH_MAX_BYTES,
@@ -31,7 +32,6 @@ from hypercache.limits import (
     PEER_OUTPUT_PAUSE_BYTES,
     STREAM_TURN_BYTES,
 )
-from hypercache.wire.checksum import crc32
 from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC, MAGIC_NUMBER
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ It takes them of members and of base peers, while nothing works on the link's fr
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -18,6 +18,7 @@ from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.direct_send import DirectSend
 from hypercache.net.lifecycle import LinkState
 from hypercache.wire import Extension
+from hypercache.wire.messages import CommandReply, ReplicateResponse
 
 if TYPE_CHECKING:
     from hypercache.net.answering import Answering
@@ -34,6 +35,9 @@ class Taking:
         exchanges, outgoing, receive, note_unfinished: the link's.
         line: takes the frames.
     """
+
+    REPLY: Final = CommandReply
+    TAKEN: Final = ReplicateResponse(0, 0)
 
     __slots__ = (
         "_answering",

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import LogDamagedError, MalformedMessageError
 from hypercache.limits import HEADER_BYTES, MIB, RAFT_RECORD_BYTES
 from hypercache.raft.log import ENTRY_OVERHEAD_BYTES
-from hypercache.wire.checksum import crc32
 from hypercache.wire.header import BASE_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import AppendEntries, LogBatch, LogEntry, LogSegment, LogState
 

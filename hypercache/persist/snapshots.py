@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES
 from hypercache.persist.disk import DeniedError, Disk, refusal
 from hypercache.persist.records import damaged
 from hypercache.persist.snapshot_writing import FIXED_BYTES, Places, SnapshotWriter, chunked
 from hypercache.raft import Chunk, SnapshotMeta, snapshot_header, split_stream
-from hypercache.wire.checksum import crc32
 from hypercache.wire.header import BASE_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import InstallSnapshot
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from hypercache.core import COMPILED
+from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
 from hypercache.persist.records import Fault
@@ -20,7 +21,6 @@ from hypercache.replication.records import set_message
 from hypercache.replication.stamps import halves, ttl_of
 from hypercache.resp.replies import bulks
 from hypercache.wire import Operation
-from hypercache.wire.checksum import crc32
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import Extension, More, Part, decode_extended, encode_extension
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, HEADER, MAGIC_NUMBER
@@ -70,7 +70,7 @@ _APPLY: Final = int(Operation.APPLY)
 
 
 declare(ReplicateData)
-_scan: Final = ReplicateData.scan_extended
+_LAYOUT: Final = ReplicateData.LAYOUT
 
 
 class Batch:
@@ -231,8 +231,9 @@ class StoreReader:
             offset, needed = self.offset, self._needed()
             if len(self.data) - self.at >= needed:
                 run: list[Extended] = []
-                # It takes none where a mark comes first.
-                self.at = _scan(self.data, self.at, len(self.data), PERSIST_RECORD_MAX_BYTES, run.append, Extended, Extension)
+                if _LAYOUT is not None:
+                    # It takes none where a mark comes first.
+                    self.at = _LAYOUT.scan(self.data, self.at, PERSIST_RECORD_MAX_BYTES, run.append, Extended, Extension)
                 yield offset, run or self.take()
             elif not self.read_on(needed):
                 if self.at < len(self.data):

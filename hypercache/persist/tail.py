@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from hypercache.core.checksum import crc32
 from hypercache.limits import HEADER_BYTES
 from hypercache.persist.disk import SECTOR_BYTES
 from hypercache.persist.records import BATCH_END_BYTES, RECORD_TYPES
-from hypercache.wire.checksum import crc32
 from hypercache.wire.header import BASE_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import LogBatch
 

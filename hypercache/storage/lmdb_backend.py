@@ -17,6 +17,7 @@ import lmdb
 import msgspec
 from zope.interface import implementer
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IStorageBackendFactory
 from hypercache.limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
@@ -25,7 +26,6 @@ from hypercache.storage.lmdb_file import open_environment
 from hypercache.storage.records import HEAD_BYTES, STAMP_BYTES, StoredRecord, short_name, stamp_bytes
 from hypercache.storage.sealed import due_ms_of, is_sound, seal, unseal
 from hypercache.storage.threaded import ThreadedBackend
-from hypercache.wire.checksum import crc32
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

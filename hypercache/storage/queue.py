@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final
 import lmdb
 import msgspec
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.storage.lmdb_file import open_environment
 from hypercache.storage.records import STAMP_BYTES, StoredRecord, head_of, stamp_bytes, unpack
-from hypercache.wire.checksum import crc32
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

@@ -10,9 +10,9 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError
 from hypercache.storage.records import HEAD_BYTES, StoredRecord, head_of, key_of, unpack, value_of
-from hypercache.wire.checksum import crc32
 
 _SEALED: Final = 0x80
 _HEAD: Final = struct.Struct(">16sQBII")

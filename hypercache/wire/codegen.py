@@ -8,31 +8,25 @@ into the source of straight-line functions once, when its class is declared, as 
 - ``encode_body(message) -> bytes`` and ``decode_body(body) -> message``: the same for version 0x02, with a `TrailingFlag`,
 - ``encode_pieces(message) -> tuple of bytes`` and ``decode_pieces(pieces) -> message``: the same for long bodies: of what they
   consist, without a copy; and from a body that came in pieces, with one copy of its last field, or none where that is a piece,
-- ``read_entry(data, at) -> (entry, end)``, for entries of lists,
-- ``scan(data, at, end, limit, append) -> at``, for messages with a fixed part and announced bytes only: decodes a run of sound
-  frames of this one type and stops before anything else. The header and the fixed part are one unpacking.
-- ``scan_extended(data, at, end, limit, append, Extended, Extension) -> at``, for the same and those with a rest: decodes a run of
-  sound version 0x02 frames of this one type that carry a number, and a stamp perhaps, and stops before anything else. A frame of
-  100 bytes takes 1.0 µs, and on the way of all others 3.3.
+- ``read_entry(data, at) -> (entry, end)``, for entries of lists.
+
+With a compiled core its `Layout` encodes and decodes by the same declaration, and leaves to these functions what is wrong or long.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any, Final
 
+from hypercache.core import COMPILED
+from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError, MessageTooLargeError
-from hypercache.limits import HEADER_BYTES
 from hypercache.wire import kinds
-from hypercache.wire.checksum import crc32
 
 MAGIC_BYTES: Final = b"\x48\x43\x52\x41"
 BASE_VERSION: Final = 1
-EXTENDED_VERSION: Final = 2
-_CORRELATED: Final = 1
-_CORRELATED_REPLY: Final = 3
-_CORRELATED_STAMPED: Final = 9
 
 
 class _Source:
@@ -51,8 +45,8 @@ class _Source:
         return function
 
 
-def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], make: type[Any]) -> dict[str, Callable[..., Any]]:
-    """Return a declaration's functions, by name. Entries have the ``message_type`` -1. ``make`` takes the fields in order."""
+def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], make: type[Any]) -> dict[str, Any]:
+    """Return a declaration's functions by name, and its ``LAYOUT``. Entries have the type -1; ``make`` takes the fields."""
     trailing = parts[-1] if parts and isinstance(parts[-1], kinds.TrailingFlag) else None
     if trailing is not None:
         parts = parts[:-1]
@@ -68,8 +62,17 @@ def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], mak
         "StructError": struct.error,
         **{f"entry_{part.name}": part.entry for part in tail if isinstance(part, kinds.Entries)},
     }
-    functions = {"encode_payload": _encoder(name, head, tail, names), "read_entry": _reader(name, head, tail, names)}
+    functions: dict[str, Any] = {
+        "encode_payload": _encoder(name, head, tail, names),
+        "read_entry": _reader(name, head, tail, names),
+    }
     functions["decode_payload"] = _payload_decoder(name, names | {"read": functions["read_entry"]})
+    prefix = MAGIC_BYTES + bytes([BASE_VERSION, message_type & 0xFF])
+    functions["encode_frame"] = _frame_encoder(name, names | {"encode": functions["encode_payload"], "prefix": prefix})
+    layout = functions["LAYOUT"] = _layout(make, parts, functions, trails=trailing is not None)
+    if layout is not None:
+        functions["encode_payload"], functions["encode_frame"] = map(layout.method, (layout.encode_payload, layout.encode_frame))
+        functions["read_entry"], functions["decode_payload"] = layout.read_entry, layout.decode_payload
     functions["encode_body"] = functions["encode_payload"]
     functions["decode_body"] = functions["decode_payload"]
     functions["encode_pieces"] = _encoder(name, head, tail, names, trailing=trailing, joined=False)
@@ -77,18 +80,19 @@ def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], mak
         functions["encode_body"] = _body_encoder(name, trailing, names | {"encode": functions["encode_payload"]})
         functions["decode_body"] = _body_decoder(name, parts, names | {"read": functions["read_entry"]})
     functions["decode_pieces"] = _pieces_decoder(head, tail, names | {"decode": functions["decode_body"]}, name, trailing)
-    prefix = MAGIC_BYTES + bytes([BASE_VERSION, message_type & 0xFF])
-    functions["encode_frame"] = _frame_encoder(name, names | {"encode": functions["encode_payload"], "prefix": prefix})
-    if message_type >= 0 and all(isinstance(part, kinds.Blob | kinds.Text) for part in tail):
-        scanned = names | {"prefix": prefix, "whole": struct.Struct(">6sII" + _codes(head))}
-        functions["scan"] = _scanner(name, head, tail, scanned)
-    if message_type >= 0 and trailing is None and all(isinstance(part, kinds.Blob | kinds.Text | kinds.Rest) for part in tail):
-        prefix = MAGIC_BYTES + bytes([EXTENDED_VERSION, message_type])
-        layouts = {"framed": struct.Struct(">6sIIBI"), "numbered": struct.Struct(">BI"), "stamped": struct.Struct(">QQ")}
-        scanned = names | layouts | {"prefix": prefix}
-        functions["scan_extended"] = _extended_scanner(name, head, tail, scanned)
-        functions["open_run"] = _opener(name, message_type, head, tail, scanned)
     return functions
+
+
+def _layout(make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool) -> Any:
+    """Return the declaration as compiled code has it; None where there is none, or it leaves this one to Python."""
+    if not COMPILED:
+        return None
+    from hypercache.core._compiled import Layout
+
+    try:
+        return Layout(make, parts, trails, attrgetter("LAYOUT"), functions)
+    except ValueError:
+        return None
 
 
 def _fixed_head(parts: Sequence[kinds.Part]) -> list[kinds.Part]:
@@ -290,106 +294,3 @@ def _body_decoder(name: str, parts: Sequence[kinds.Part], names: dict[str, Any])
     source.add("m, at = read(body, 0)")
     source.add(f"return make({fields}, True) if at < len(body) and body[at] else m")
     return source.build(name, names)
-
-
-def _scanner(name: str, head: Sequence[kinds.Part], tail: Sequence[kinds.Part], names: dict[str, Any]) -> Callable[..., Any]:
-    size = HEADER_BYTES + struct.calcsize(">" + _codes(head))
-    variables = ", ".join(["start", "length", "checksum", *_variables(head)])
-    source = _Source("def scan(data, at, end, limit, append, unpack=whole.unpack_from, crc32=crc32, make=make, prefix=prefix):")
-    source.add(f"last = end - {size}")
-    source.add("try:")
-    source.add("while at <= last:", 2)
-    source.add(f"{variables} = unpack(data, at)", 3)
-    source.add(f"stop = at + {HEADER_BYTES} + length", 3)
-    source.add("if start != prefix or stop > end or length > limit:", 3)
-    source.add("break", 4)
-    source.add(f"if crc32(data[at + {HEADER_BYTES}:stop]) != checksum:", 3)
-    source.add("break", 4)
-    _add_scanned(source, head, tail, f"at + {size}", "make({})", "at = stop")
-    return source.build(name, names)
-
-
-def _extended_scanner(
-    name: str, head: Sequence[kinds.Part], tail: Sequence[kinds.Part], names: dict[str, Any]
-) -> Callable[..., Any]:
-    source = _Source(
-        "def scan_extended(data, at, end, limit, append, Extended, Extension, unpack=framed.unpack_from, crc32=crc32, make=make, "
-        "prefix=prefix, stamp=stamped.unpack_from, fixed=fixed.unpack_from):"
-    )
-    source.add(f"last = end - {names['framed'].size}")
-    source.add("try:")
-    source.add("while at <= last:", 2)
-    source.add("start, length, checksum, flags, number = unpack(data, at)", 3)
-    source.add(f"stop = at + {HEADER_BYTES} + length", 3)
-    source.add("if start != prefix or stop > end or length > limit:", 3)
-    source.add("break", 4)
-    source.add(f"if crc32(data[at + {HEADER_BYTES}:stop]) != checksum:", 3)
-    source.add("break", 4)
-    source.add(f"body = at + {names['framed'].size}", 3)
-    _add_extension(source, head, names)
-    _add_scanned(source, head, tail, "body", "Extended(make({}), extension, length)", "at = stop")
-    return source.build(name, names)
-
-
-def _opener(
-    name: str, message_type: int, head: Sequence[kinds.Part], tail: Sequence[kinds.Part], names: dict[str, Any]
-) -> Callable[..., Any]:
-    source = _Source(
-        "def open_run(frames, at, append, Extended, Extension, unpack=numbered.unpack_from, make=make, stamp=stamped.unpack_from, "
-        "fixed=fixed.unpack_from):"
-    )
-    source.add("last = len(frames)")
-    source.add("try:")
-    source.add("while at < last:", 2)
-    source.add("frame = frames[at]", 3)
-    source.add(f"if frame.__class__ is not tuple or frame[0] != {message_type}:", 3)
-    source.add("break", 4)
-    source.add("data = frame[1]", 3)
-    source.add("stop = length = len(data)", 3)
-    source.add(f"body = {names['numbered'].size}", 3)
-    source.add("if body > stop:", 3)
-    source.add("break", 4)
-    source.add("flags, number = unpack(data)", 3)
-    _add_extension(source, head, names)
-    _add_scanned(source, head, tail, "body", "Extended(make({}), extension, length)", "at += 1")
-    return source.build(name, names)
-
-
-def _add_extension(source: _Source, head: Sequence[kinds.Part], names: dict[str, Any]) -> None:
-    """Add what takes the rest of an extension behind flags and number, and the fixed part behind that."""
-    source.add(f"if flags == {_CORRELATED} or flags == {_CORRELATED_REPLY}:", 3)
-    source.add(f"extension = Extension(number, flags == {_CORRELATED_REPLY})", 4)
-    source.add(f"elif flags == {_CORRELATED_STAMPED} and body + {names['stamped'].size} <= stop:", 3)
-    source.add("hlc, origin = stamp(data, body)", 4)
-    source.add("extension = Extension(number, False, 0, hlc << 64 | origin)", 4)
-    source.add(f"body += {names['stamped'].size}", 4)
-    source.add("else:", 3)
-    source.add("break", 4)
-    size = struct.calcsize(">" + _codes(head))
-    source.add(f"if body + {size} > stop:", 3)
-    source.add("break", 4)
-    if size:
-        source.add(_unpacked(head, "fixed(data, body)"), 3)
-        source.add(f"body += {size}", 3)
-
-
-def _add_scanned(
-    source: _Source, head: Sequence[kinds.Part], tail: Sequence[kinds.Part], previous: str, made: str, onward: str
-) -> None:
-    """Add what takes the parts behind the fixed one, appends what is made of all, and goes on."""
-    values = [f"f_{part.name} != 0" if isinstance(part, kinds.Flag) else f"f_{part.name}" for part in head if part.name]
-    for part in tail:
-        source.add(f"p_{part.name} = {previous}", 3)
-        previous = "stop" if isinstance(part, kinds.Rest) else f"p_{part.name} + n_{part.name}"
-    source.add(f"tail = {previous}", 3)
-    source.add("if tail > stop:", 3)
-    source.add("break", 4)
-    ends = [*(f"p_{part.name}" for part in tail[1:]), "tail"][: len(tail)]
-    for part, stop in zip(tail, ends, strict=True):
-        piece = f"data[p_{part.name}:{stop}]"
-        values.append(f"str({piece}, 'utf-8') if n_{part.name} else ''" if isinstance(part, kinds.Text) else piece)
-    source.add(f"append({made.format(', '.join(values))})", 3)
-    source.add(onward, 3)
-    source.add("except UnicodeDecodeError:")
-    source.add("pass", 2)
-    source.add("return at")

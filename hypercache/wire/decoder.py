@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import ERRORS_MAX_COUNT, HEADER_BYTES, MAX_FRAME_BYTES, RESYNC_MAX_BYTES, SMALL_FRAME_BYTES
-from hypercache.wire.checksum import crc32
 from hypercache.wire.events import (
     BadChecksum,
     BadVersion,
@@ -175,6 +175,11 @@ class Decoder:
             if stop > end:
                 self._needed = stop - at
                 return at
+            greets = self.stepwise and message_type in _HANDSHAKE
+            if not (self._garbage or greets) and (scanned := self._scan(data, at, version, message_type, events)) > at:
+                self._sound()
+                at = scanned
+                continue
             payload = data[at + HEADER_BYTES : stop]
             computed = crc32(payload)
             if computed != checksum:
@@ -203,23 +208,30 @@ class Decoder:
                     except MalformedMessageError as error:
                         self._malformed(message_type, error, events)
                         break
-                    if self.stepwise and message_type in _HANDSHAKE:
+                    if greets:
                         self.greeting = data[at:stop]
                         self.stopped = True
                         return stop
-                    if cls.scan is not None:
-                        # Frames come in runs of one type.
-                        stop = cls.scan(data, stop, end, self._limits[message_type], events.append)
             elif version == EXTENDED_VERSION and self.extended:
                 self._sound()
                 self.open(EXTENDED_VERSION, message_type, payload, events)
-                cls = by_type(message_type)
-                if cls is not None and cls.scan_extended is not None and not self.broken:
-                    stop = cls.scan_extended(data, stop, end, self._limits[message_type], events.append, Extended, Extension)
             else:
                 events.append(BadVersion(version, message_type))
                 self._count_error(events)
             at = stop
+        return at
+
+    def _scan(self, data: bytes, at: int, version: int, message_type: int, events: list[Event]) -> int:
+        """Have compiled code take a run of sound frames of one type; return where it ends."""
+        if version == self.raw_version or self.only_version not in (_NONE, version):
+            return at
+        cls = self._schema.by_type(message_type)
+        if cls is None or cls.LAYOUT is None:
+            return at
+        if version == BASE_VERSION:
+            at = cls.LAYOUT.scan(data, at, self._limits[message_type], events.append)
+        elif self.extended:
+            at = cls.LAYOUT.scan(data, at, self._limits[message_type], events.append, Extended, Extension)
         return at
 
     def _scan_raw(self, data: bytes, at: int, end: int, events: list[Event]) -> int:
@@ -257,9 +269,9 @@ class Decoder:
             if events and events[-1].__class__ is Broken:
                 break
             cls = self._schema.by_type(message_type)
-            if version == EXTENDED_VERSION and cls is not None and cls.open_run is not None:
+            if version == EXTENDED_VERSION and cls is not None and cls.LAYOUT is not None:
                 # As in `_decode`.
-                place = cls.open_run(frames, place, events.append, Extended, Extension)
+                place = cls.LAYOUT.open_run(frames, place, events.append, Extended, Extension)
         return events
 
     def open(self, version: int, message_type: int, payload: bytes, events: list[Event]) -> None:

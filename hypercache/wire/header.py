@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from hypercache.core.checksum import crc32
 from hypercache.limits import HEADER_BYTES, MAX_FRAME_BYTES, SMALL_FRAME_BYTES
-from hypercache.wire.checksum import crc32
 
 MAGIC: Final = b"\x48\x43\x52\x41"
 MAGIC_NUMBER: Final = 0x48435241

@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, MAX_FRAME_BYTES
-from hypercache.wire.checksum import crc32
 from hypercache.wire.extension import decode_extended
 from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC
 from hypercache.wire.jsonform import extension_fields, fields_of

@@ -40,18 +40,14 @@ class Message(msgspec.Struct, frozen=True):
         PARTS: the declaration, in the order of the wire.
         ANSWER: the type byte of its answer; -1 where it has none.
         IDEMPOTENT: whether it may be sent again when no answer came: twice does no more than once.
-        scan: decodes a run of version 0x01 frames of this type; None where the layout is too free for that.
-        scan_extended: the same for version 0x02.
-        open_run: the same for those that came through layers.
+        LAYOUT: the declaration in compiled code, which decodes runs of frames of this type; None where there is none.
     """
 
     TYPE: ClassVar[int] = -1
     PARTS: ClassVar[tuple[kinds.Part, ...]] = ()
     ANSWER: ClassVar[int] = -1
     IDEMPOTENT: ClassVar[bool] = False
-    scan: ClassVar[Any] = None
-    scan_extended: ClassVar[Any] = None
-    open_run: ClassVar[Any] = None
+    LAYOUT: ClassVar[Any] = None
 
     def encode_payload(self) -> bytes:
         """Return the payload.
@@ -163,11 +159,10 @@ def declare(cls: type[Message]) -> None:
         if isinstance(part, kinds.Entries):
             declare(part.entry)
     functions = compile_codec(cls.__name__, cls.TYPE, cls.PARTS, cls)
-    for name in ("encode_payload", "encode_frame", "encode_body", "encode_pieces"):
+    for name in ("encode_payload", "encode_frame", "encode_body", "encode_pieces", "LAYOUT"):
         setattr(cls, name, functions[name])
-    for name in ("decode_payload", "decode_body", "decode_pieces", "read_entry", "scan", "scan_extended", "open_run"):
-        if name in functions:
-            setattr(cls, name, staticmethod(functions[name]))
+    for name in ("decode_payload", "decode_body", "decode_pieces", "read_entry"):
+        setattr(cls, name, staticmethod(functions[name]))
 
 
 class Schema:

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.hmac import HMAC
 
+from hypercache.core.checksum import crc32
 from hypercache.errors import SignatureError
 from hypercache.limits import HEADER_BYTES, SIGNATURE_BYTES
-from hypercache.wire.checksum import crc32
 from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import Seal
 

@@ -121,7 +121,29 @@ def tables() -> Callable[[bytes], None]:
     return run
 
 
-TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {each.__name__: each for each in (requests, pipelines, tables)}
+def messages() -> Callable[[bytes], None]:
+    """Decode any bytes as the message that the first one names, alone and in a frame; what is decoded is encoded and read again."""
+    from hypercache.errors import MalformedMessageError
+    from hypercache.wire import SCHEMA, Decoder
+    from hypercache.wire.header import frame
+
+    def run(data: bytes) -> None:
+        cls = SCHEMA.by_type(data[0]) if data else None
+        if cls is None:
+            return
+        decoder = Decoder(SCHEMA)
+        decoder.extended = decoder.authenticated = True
+        decoder.feed(frame(2, data[0], data[1:]) + data)
+        with contextlib.suppress(MalformedMessageError):
+            message = cls.decode_payload(data[1:])
+            assert cls.decode_payload(message.encode_payload()) == message
+
+    return run
+
+
+TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {
+    each.__name__: each for each in (requests, pipelines, tables, messages)
+}
 
 
 def main(arguments: list[str]) -> None:

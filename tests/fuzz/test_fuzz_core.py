@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from hypercache.core import COMPILED, REASON
+from hypercache.wire import SCHEMA
 from tests.conftest import program
 from tests.plugins.conftest import ROOT
 from tests.resp import exchange
@@ -22,7 +23,7 @@ from tests.resp.test_engines_alike import FAULTS, ODD
 
 SECONDS = 20
 LONG_SECONDS = 300
-INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000}
+INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500}
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
 """For one input: more than a busy machine needs."""
@@ -49,11 +50,13 @@ def seeds(target: str) -> list[bytes]:
             b"\1\0" + each
             for each in (*(exchange.request(*words) for words in COMMANDS[::5]), *ODD, *FAULTS, whole[: INPUT_MAX_BYTES[target]])
         ]
+    if target == "messages":
+        return [bytes([cls.TYPE]) + head + bytes(60) for cls in SCHEMA for head in (b"", b"\1")]
     rng = random.Random(1)
     return [rng.randbytes(size) for size in (10, 100, INPUT_MAX_BYTES[target]) for _ in range(10)]
 
 
-@pytest.mark.parametrize("target", ["requests", "pipelines", "tables"])
+@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages"])
 def test_no_bytes_bring_the_core_to_do_wrong(
     target: str, fuzzed: Path, tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> None:

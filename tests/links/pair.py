@@ -10,12 +10,12 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from hypercache.core.checksum import crc32
 from hypercache.net.auth.credentials import Keyring
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.net.lifecycle import LinkState
 from hypercache.wire import Capability, Decoder
-from hypercache.wire.checksum import crc32
 from hypercache.wire.events import Extended
 from hypercache.wire.header import HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import Heartbeat, HeartbeatResponse, Hello, HelloReply, ReplicateData, ReplicateResponse

@@ -11,11 +11,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hypercache.config import load_settings
+from hypercache.core.checksum import crc32
 from hypercache.errors import RefusedError
 from hypercache.net.auth.none import NoAuthProvider
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.wire import ErrorCode, Status
-from hypercache.wire.checksum import crc32
 from hypercache.wire.extension import COMPRESSED, SIGNED
 from hypercache.wire.header import HEADER
 from hypercache.wire.messages import SCHEMA, HashRingQuery, ReplicateData, ReplicateResponse

@@ -1,0 +1,314 @@
+# Messages encoded and decoded by their declarations (`hypercache.wire.kinds`), those of plug-ins too.
+#
+# `hypercache.wire.codegen` has the same in Python. Whatever is wrong or unusual with a message or its bytes is left to that, which says
+# what it is.
+
+cdef extern from "Python.h":
+    object PyInstanceMethod_New(object function)
+    const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
+    object PyUnicode_DecodeUTF8(const char* text, Py_ssize_t size, const char* errors)
+
+cdef enum:
+    NUMBER_PART, FLAG_PART, RESERVED_PART, FIXED_PART, ANNOUNCING_PART, BLOB_PART, TEXT_PART, SHORT_TEXT_PART, REST_PART, ENTRIES_PART
+
+cdef enum:
+    # Python copies a longer field less often.
+    LONG_FIELD_BYTES = 1 << 16
+    PARTS_MAX_COUNT = 64
+    MESSAGE_FIRST_BYTES = 1000
+
+cdef dict _PART_KINDS = {
+    "Number": NUMBER_PART, "Flag": FLAG_PART, "Reserved": RESERVED_PART, "Fixed": FIXED_PART, "Length": ANNOUNCING_PART,
+    "Count": ANNOUNCING_PART, "Blob": BLOB_PART, "Text": TEXT_PART, "ShortText": SHORT_TEXT_PART, "Rest": REST_PART, "Entries": ENTRIES_PART,
+}
+
+
+cdef struct LayoutPart:
+    int kind
+    size_t size
+    # Of a part whose size the declaration gives, where it stands; of another, which part announces its length or count.
+    size_t place
+
+
+@cython.final
+cdef class Layout:
+    """The declaration of one class of messages, or of entries. Raises ValueError for one that is left to Python.
+
+    Args:
+        make: the class.
+        parts: its parts, without a trailing flag.
+        trails: whether it has one: its version 0x02 frames are for Python.
+        entries: returns the layout of a class of entries; None where it has none.
+        in_python: the same functions in Python, by name.
+    """
+
+    cdef object make
+    cdef dict in_python
+    cdef int type, count
+    cdef bint trails
+    cdef size_t fixed_bytes
+    cdef LayoutPart[PARTS_MAX_COUNT] parts
+    cdef list names, entries
+
+    def __cinit__(self, make, parts, bint trails, entries, dict in_python):
+        cdef LayoutPart* part
+        cdef dict announced = {}
+        if len(parts) > PARTS_MAX_COUNT or any([type(each).__name__ not in _PART_KINDS for each in parts]):
+            raise ValueError("too many parts, or one of another kind")
+        self.make, self.type, self.in_python = make, make.TYPE, dict(in_python)
+        self.trails = trails
+        self.names = [intern(each.name) for each in parts]
+        self.entries = [None] * len(parts)
+        for each in parts:
+            part = &self.parts[self.count]
+            part.kind = _PART_KINDS[type(each).__name__]
+            if part.kind <= ANNOUNCING_PART:
+                part.size = 1 if part.kind == FLAG_PART else each.size
+                part.place = self.fixed_bytes
+                self.fixed_bytes += part.size
+            if part.kind == ANNOUNCING_PART:
+                announced[each.of] = self.count
+            elif part.kind in (BLOB_PART, TEXT_PART, ENTRIES_PART):
+                part.place = announced[each.name]
+            if part.kind == ENTRIES_PART:
+                self.entries[self.count] = entries(each.entry)
+                if self.entries[self.count] is None:
+                    raise ValueError("its entries are Python's")
+            self.count += 1
+
+    @staticmethod
+    def method(function):
+        """Return what a class can have as a method: it is called with the message."""
+        return PyInstanceMethod_New(function)
+
+    # Encoding
+
+    def encode_payload(self, message):
+        """Return the payload of a message."""
+        payload = self.encoded(message, 0)
+        return self.in_python["encode_payload"](message) if payload is None else payload
+
+    def encode_frame(self, message):
+        """Return a whole version 0x01 frame."""
+        frame = self.encoded(message, FRAME_HEAD_BYTES)
+        return self.in_python["encode_frame"](message) if frame is None else frame
+
+    cdef bytes encoded(self, message, size_t head):
+        """Return a payload, behind a frame's header where there is room for one; None where that is for Python."""
+        # A kilobyte is had faster than what replies begin with.
+        cdef Output out = Output(<char*>malloc(MESSAGE_FIRST_BYTES), head, MESSAGE_FIRST_BYTES)
+        cdef uint8_t* frame
+        if out.at == NULL:
+            raise MemoryError
+        try:
+            if not self.write(message, &out) or out.size >> 32:
+                return None
+            if head:
+                frame = <uint8_t*>out.at
+                hc_put32(frame, MAGIC)
+                frame[4], frame[5] = BASE, <uint8_t>self.type
+                hc_put32(frame + 6, <uint32_t>(out.size - head))
+                hc_put32(frame + 10, <uint32_t>crc32_of(frame + head, out.size - head))
+            return PyBytes_FromStringAndSize(out.at, out.size)
+        finally:
+            free(out.at)
+
+    cdef bint write(self, message, Output* out) except -1:
+        """Add a message; False where that is for Python."""
+        cdef size_t begin = out.size
+        cdef LayoutPart* part
+        cdef int at
+        cdef const char* text
+        cdef Py_ssize_t size
+        memset(room_in(out, self.fixed_bytes), 0, self.fixed_bytes)
+        out.size += self.fixed_bytes
+        for at in range(self.count):
+            part = &self.parts[at]
+            if part.kind == RESERVED_PART or part.kind == ANNOUNCING_PART:
+                continue
+            value = getattr(message, self.names[at])
+            if part.kind == FLAG_PART:
+                out.at[begin + part.place] = 1 if value else 0
+                continue
+            if part.kind == NUMBER_PART:
+                if not isinstance(value, int):
+                    return False
+                try:
+                    if not put_part(out.at + begin, part, <uint64_t>value):
+                        return False
+                except OverflowError:
+                    return False
+                continue
+            if part.kind == ENTRIES_PART:
+                if type(value) is not tuple or not (<Layout>self.entries[at]).write_all(<tuple>value, out):
+                    return False
+                size = len(<tuple>value)
+            else:
+                if part.kind == TEXT_PART or part.kind == SHORT_TEXT_PART:
+                    if not isinstance(value, str):
+                        return False
+                    text = PyUnicode_AsUTF8AndSize(value, &size)
+                elif isinstance(value, bytes):
+                    text, size = PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)
+                else:
+                    return False
+                if size > (255 if part.kind == SHORT_TEXT_PART else LONG_FIELD_BYTES):
+                    return False
+                if part.kind == FIXED_PART:
+                    if <size_t>size != part.size:
+                        return False
+                    memcpy(out.at + begin + part.place, text, size)
+                    continue
+                if part.kind == SHORT_TEXT_PART:
+                    room_in(out, 1)[0] = <char>size
+                    out.size += 1
+                add(out, text, size)
+            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.at + begin, &self.parts[part.place], size):
+                return False
+        return True
+
+    cdef bint write_all(self, tuple entries, Output* out) except -1:
+        for entry in entries:
+            if type(entry) is not self.make or not self.write(entry, out):
+                return False
+        return True
+
+    # Decoding
+
+    def read_entry(self, data, Py_ssize_t at):
+        """Return the entry at a place, and where it ends."""
+        cdef size_t end = at
+        if type(data) is bytes and 0 <= at <= PyBytes_GET_SIZE(data):
+            entry = self.read(<const uint8_t*>PyBytes_AS_STRING(data), &end, PyBytes_GET_SIZE(data))
+            if entry is not None:
+                return entry, end
+        return self.in_python["read_entry"](data, at)
+
+    def decode_payload(self, payload):
+        """Return the message that a payload holds."""
+        cdef size_t at = 0
+        if type(payload) is bytes:
+            message = self.read(<const uint8_t*>PyBytes_AS_STRING(payload), &at, PyBytes_GET_SIZE(payload))
+            if message is not None:
+                return message
+        return self.in_python["decode_payload"](payload)
+
+    cdef object read(self, const uint8_t* data, size_t* cursor, size_t end):
+        """Return the message at the cursor, which moves behind it; None where the bytes up to the end hold none."""
+        cdef const uint8_t* fixed = data + cursor[0]
+        cdef list fields = [], entries
+        cdef LayoutPart* part
+        cdef uint64_t size
+        cdef int at
+        if end - cursor[0] < self.fixed_bytes:
+            return None
+        cursor[0] += self.fixed_bytes
+        for at in range(self.count):
+            part = &self.parts[at]
+            if part.kind == NUMBER_PART:
+                fields.append(number_of_part(fixed, part))
+            elif part.kind == FLAG_PART:
+                fields.append(fixed[part.place] != 0)
+            elif part.kind == FIXED_PART:
+                fields.append(PyBytes_FromStringAndSize(<const char*>fixed + part.place, part.size))
+            elif part.kind == ENTRIES_PART:
+                entries = []
+                for size in range(number_of_part(fixed, &self.parts[part.place])):
+                    entry = (<Layout>self.entries[at]).read(data, cursor, end)
+                    if entry is None:
+                        return None
+                    entries.append(entry)
+                fields.append(tuple(entries))
+            elif part.kind > ANNOUNCING_PART:
+                if part.kind == REST_PART:
+                    size = end - cursor[0]
+                elif part.kind != SHORT_TEXT_PART:
+                    size = number_of_part(fixed, &self.parts[part.place])
+                elif cursor[0] < end:
+                    size = data[cursor[0]]
+                    cursor[0] += 1
+                else:
+                    return None
+                if size > end - cursor[0]:
+                    return None
+                if part.kind == BLOB_PART or part.kind == REST_PART:
+                    fields.append(PyBytes_FromStringAndSize(<const char*>data + cursor[0], size))
+                else:
+                    try:
+                        fields.append(PyUnicode_DecodeUTF8(<const char*>data + cursor[0], size, NULL))
+                    except UnicodeDecodeError:
+                        return None
+                cursor[0] += size
+        return self.make(*fields)
+
+    cdef object read_extended(self, const uint8_t* payload, size_t size, extended, extension):
+        """Return the event of a version 0x02 payload that has a number, and a stamp perhaps; None for any other."""
+        cdef size_t at = NUMBERED_BYTES
+        if size < NUMBERED_BYTES or self.trails:
+            return None
+        if payload[0] == IS_NUMBERED or payload[0] == IS_NUMBERED | IS_REPLY:
+            head = extension(hc_u32(payload + 1), payload[0] != IS_NUMBERED)
+        elif payload[0] == IS_NUMBERED | IS_STAMPED and size >= at + 16:
+            head = extension(hc_u32(payload + 1), False, 0, stamp_from(hc_u64(payload + at), hc_u64(payload + at + 8)))
+            at += 16
+        else:
+            return None
+        message = self.read(payload, &at, size)
+        return None if message is None else extended(message, head, size)
+
+    # Runs of frames
+
+    def scan(self, bytes data not None, size_t at, size_t limit, append, extended=None, extension=None):
+        """Decode sound frames of this type, with payloads up to a limit; return where the first other one begins.
+
+        They are of version 0x02 where the classes of events and extensions are given, else of 0x01. ``append`` takes each.
+        """
+        cdef size_t end = PyBytes_GET_SIZE(data), length, cursor
+        cdef const uint8_t* frame
+        while at <= end and end - at >= FRAME_HEAD_BYTES:
+            frame = <const uint8_t*>PyBytes_AS_STRING(data) + at
+            length = hc_u32(frame + 6)
+            if hc_u32(frame) != MAGIC or frame[4] != (BASE if extended is None else EXTENDED) or frame[5] != self.type:
+                break
+            if length > limit or length > end - at - FRAME_HEAD_BYTES or crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
+                break
+            cursor = 0
+            if extended is None:
+                found = self.read(frame + FRAME_HEAD_BYTES, &cursor, length)
+            else:
+                found = self.read_extended(frame + FRAME_HEAD_BYTES, length, extended, extension)
+            if found is None:
+                break
+            append(found)
+            at += FRAME_HEAD_BYTES + length
+        return at
+
+    def open_run(self, list frames not None, Py_ssize_t at, append, extended, extension):
+        """Do as `scan` with version 0x02 frames that came through layers, (type, payload) each; return the place of the first other."""
+        while 0 <= at < len(frames) and type(frames[at]) is tuple:
+            kind, payload = <tuple>frames[at]
+            if kind != self.type or type(payload) is not bytes:
+                break
+            found = self.read_extended(<const uint8_t*>PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload), extended, extension)
+            if found is None:
+                break
+            append(found)
+            at += 1
+        return at
+
+
+cdef inline bint put_part(char* fixed, LayoutPart* part, uint64_t number) noexcept nogil:
+    """Write a number into its place; False where it does not fit."""
+    cdef size_t at
+    for at in range(part.size):
+        fixed[part.place + part.size - 1 - at] = <char>number
+        number >>= 8
+    return not number
+
+
+cdef inline uint64_t number_of_part(const uint8_t* fixed, LayoutPart* part) noexcept nogil:
+    cdef uint64_t number = 0
+    cdef size_t at
+    for at in range(part.size):
+        number = number << 8 | fixed[part.place + at]
+    return number
