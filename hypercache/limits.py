@@ -256,6 +256,8 @@ REPAIR_TICK_SECONDS: Final = 0.025
 REPAIR_RECORDS_COUNT: Final = 1024
 # Slots that are compared by one digest, where not more than `REPAIR_RECORDS_COUNT` records have changed in them.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
+# Such digests that a store remembers while it does not change.
+JOINT_DIGESTS_MAX_COUNT: Final = 256
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_DOUBTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8

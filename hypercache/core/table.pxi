@@ -46,7 +46,8 @@ cdef class Table:
     cdef Memory memory
     cdef uint64_t clock, own, luck
     cdef int64_t now
-    cdef uint32_t tick, minute, changes
+    cdef uint32_t tick, minute
+    cdef readonly uint32_t changes
     cdef int expiring_from
     # The copy that is being read; it owns the table, not the other way round.
     cdef PyObject* reader

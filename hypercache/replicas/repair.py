@@ -89,6 +89,9 @@ class Repair:
         # Finds the chunks of a round.
         self._planning: Generator[None, None, None] | None = None
         self._total = 0
+        # While the ring stays, by the number of replicas: this node's slots by the members that hold them too.
+        self._planned: dict[int, dict[Replicas, list[int]]] = {}
+        self._planned_by: View | None = None  # the ring of this round
         # Questions that are not answered yet.
         self._open = 0
         # Of this round: up to which stamp deletions are forgotten where all is level; by store and slot, which of the slot's
@@ -127,6 +130,7 @@ class Repair:
                 self._anti_entropy.mend(node_id, [(store.name, slot)], self._mended)
 
     def _ring_changed(self, old: View, new: View) -> None:
+        self._planned.clear()
         # Whoever holds a slot now must be seen level with all others.
         if old.table is not new.table or old.pending is not new.pending or old.primaries is not new.primaries:
             self._unseen.clear()
@@ -183,7 +187,7 @@ class Repair:
     def _plan(self) -> Generator[None, None, None]:
         """Begin a round: what is to be compared with whom. It is found a few slots at a time."""
         self.rounds += 1
-        view = self._replicator.ring.view
+        view = self._planned_by = self._replicator.ring.view
         heard = self.heard_until()
         settled_ms = int(self._wall() * 1000) - _SETTLE_MS
         stamp = make_stamp(max(0, settled_ms if heard is None else min(settled_ms, heard)), 0)
@@ -195,16 +199,17 @@ class Repair:
             self._unseen[name] = {}
             self._settled.setdefault(name, {})
             count = self._replicator.replicas_of(store)
-            by_members: dict[Replicas, list[int]] = {}
-            for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
-                if not number % _PLANNED_SLOTS_COUNT:
-                    yield
-                members = view.targets(slot, count)
-                if members in by_members:
-                    by_members[members].append(slot)
-                elif members:
-                    by_members[members] = [slot]
-            for members, slots in by_members.items():
+            planned = self._planned.get(count)
+            if planned is None:
+                planned = {}
+                for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
+                    if not number % _PLANNED_SLOTS_COUNT:
+                        yield
+                    if members := view.targets(slot, count):
+                        planned.setdefault(members, []).append(slot)
+                if view is self._replicator.ring.view:
+                    self._planned[count] = planned
+            for members, slots in planned.items():
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[at : at + REPAIR_JOINT_SLOTS_COUNT], members, True) for at in parts)
             given = store.slots_shown() & ~view.held_by(count)
@@ -224,14 +229,24 @@ class Repair:
         if digest is None:
             self._compare_singly(members, store, slots)
             return
+        same: list[int] = []
+        unanswered = set(members)
 
         def told(node_id: int, number: int, answer: Message | RequestError) -> None:
             self._open -= 1
+            unanswered.discard(node_id)
             if isinstance(answer, DigestResponse) and answer.slots == b"\0":
-                self._are_same(node_id, store.name, slots)
+                same.append(node_id)
             else:
                 # A member of an older release does not know the question.
                 self._compare_singly((node_id,), store, slots)
+            if unanswered:
+                return
+            if len(same) == len(members) and self._planned_by is self._replicator.ring.view and not self._doubts:
+                self._all_level(store, slots)
+                return
+            for each in same:
+                self._are_same(each, store.name, slots)
 
         self._ask(members, JointDigest(digest, store.name, numbered(slots)), slots, lambda node_id: partial(told, node_id))
 
@@ -349,6 +364,15 @@ class Repair:
                 settled[slot] = stamp
                 if remembers:
                     settle(store, slot, stamp)
+
+    def _all_level(self, store: Store, slots: Sequence[int]) -> None:
+        """Do as `_seen_level` for all members that hold some slots, at once."""
+        stamp = self._stamps[store.name]
+        self._unseen[store.name].update(dict.fromkeys(slots, 0))
+        self._settled[store.name].update(dict.fromkeys(slots, stamp))
+        if store.tombstones:
+            for slot in slots:
+                settle(store, slot, stamp)
 
     # Slots that are another's now
 

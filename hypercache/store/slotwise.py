@@ -6,20 +6,24 @@ until the slot changes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from xxhash import xxh64_intdigest
 
-from hypercache.slots import flags_of, slots_in
+from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
+from hypercache.slots import flags_of, numbered, slots_in
 from hypercache.store.upkeep import Upkeep
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from hypercache.store.eviction import EvictionPolicy
     from hypercache.store.tombstones import Tombstones
+
+
+_NEVER: Final = 1 << 63
 
 
 class _Digest(msgspec.Struct, frozen=True, gc=False):
@@ -34,13 +38,15 @@ class _Digest(msgspec.Struct, frozen=True, gc=False):
 class Slotwise(Upkeep):
     """Records by slot; the base of `hypercache.store.Store`, which documents it."""
 
-    __slots__ = ("_digests",)
+    __slots__ = ("_digests", "_joint_digests")
 
     def __init__(
         self, origin: int, rng: random.Random, buried: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None
     ) -> None:
         super().__init__(origin, rng, buried, policy, samples, memory)
         self._digests: dict[int, _Digest] = {}
+        # By the slots that they are of, with the table's changes and records in the place of a version.
+        self._joint_digests: dict[bytes, _Digest] = {}
 
     def slots_in_use(self) -> list[int]:
         """Return the slots that hold records, in their order."""
@@ -94,10 +100,17 @@ class Slotwise(Upkeep):
         self._digests[slot] = _Digest(version, since, until, digest)
         return digest
 
-    def joint_digest(self, slots: Iterable[int], anew_max: int) -> int | None:
+    def joint_digest(self, slots: Sequence[int], anew_max: int) -> int | None:
         """Return the sum of the digests of slots, modulo 2^64; None where more than so many records would be looked at for that."""
+        # A store that nobody writes to is asked the same again and again.
+        name, version = numbered(slots), self.table.changes << 64 | self.count
+        now = self.now_ms if self._expires_alone else 0
+        joint = self._joint_digests.get(name)
+        if joint is not None and joint.version == version and joint.since <= now < joint.until:
+            return joint.digest
         count_in, held, version_of = self.table.count_in, self._digests, self.table.version
         total = anew = 0
+        until = _NEVER
         for slot in slots:
             count = count_in(slot)
             if count:
@@ -107,7 +120,11 @@ class Slotwise(Upkeep):
                     if anew > anew_max:
                         return None
                 total += self.slot_digest(slot)
-        return total % (1 << 64)
+                until = min(until, held[slot].until)
+        if len(self._joint_digests) >= JOINT_DIGESTS_MAX_COUNT:
+            self._joint_digests.clear()
+        joint = self._joint_digests[name] = _Digest(version, now, until, total % (1 << 64))
+        return joint.digest
 
     def drop_slot(self, slot: int) -> None:
         """Forget everything of a slot at once, as if it had never been there: nobody is told. `tend` frees the memory."""

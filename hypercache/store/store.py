@@ -217,6 +217,7 @@ class Store(Parted):
     def expires_alone(self, expires_alone: bool) -> None:
         self._expires_alone = expires_alone
         self._digests.clear()
+        self._joint_digests.clear()
         self.judge()
 
     @property
@@ -531,6 +532,7 @@ class Store(Parted):
         self._digests, other._digests = other._digests, self._digests
         for store in both:
             store.exchanges += 1
+            store._joint_digests.clear()
             if store.operation_log:
                 store.operation_log.clear()
             store.lapsed = None

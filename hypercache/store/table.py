@@ -317,6 +317,11 @@ class Table:
         """Return how many records the slots hold that have a 1 there."""
         return sum(len(records) for slot, records in self._slots.items() if owned[slot])
 
+    @property
+    def changes(self) -> int:
+        """A number that is another one after each change of any slot."""
+        return sum(self._versions.values())
+
     def version(self, slot: int) -> int:
         """Return a number that is another one after each change of a slot."""
         return self._versions[slot]
