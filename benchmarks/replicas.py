@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -31,7 +32,11 @@ if TYPE_CHECKING:
     _Asked = tuple[Sequence[Server], Callable[..., None]]
     """Servers, and how they are asked."""
 
-_REQUESTS: Final = {1: 30_000, 16: 160_000, 100: 400_000}
+# So many that it hardly counts what fifty connections cost to begin, and what nodes take while they rest.
+_REQUESTS: Final = {1: 50_000, 16: 500_000, 100: 1_500_000}
+# Of stores whose replies wait, a tenth will do.
+_LEVELS_SHARE: Final = 10
+_LEVELS: Final = {"quorum": 1, "raft": 2}
 _KEYS_COUNT: Final = 20_000
 _COPIES_COUNT: Final = 3
 # Who has used no more than that of a core for so long has nothing more to write.
@@ -50,13 +55,16 @@ def run(rounds: int, quick: bool) -> list[Figure]:
         quick: a tenth of the requests.
     """
     share = 10 if quick else 1
-    with cluster(_COPIES_COUNT) as ours, _redis_with_replicas() as replicated:
+    stores = ",".join(f"{number}={level}" for level, number in _LEVELS.items())
+    with cluster(_COPIES_COUNT, f"resp.stores={stores}") as ours, _redis_with_replicas() as replicated:
         nodes = ours.nodes
         for servers in (nodes, replicated):
             _fill(servers)
 
-        def compared(how: str, own: _Asked, peer: _Asked, commands: Iterable[str] = _REQUESTS_OF) -> list[Figure]:
-            return [_figure(f"{each}, {how}", own, peer, each, depth, rounds, share) for each in commands for depth in _REQUESTS]
+        def compared(how: str, own: _Asked, peer: _Asked, commands: Iterable[str] = _REQUESTS_OF, less: int = 1) -> list[Figure]:
+            return [
+                _figure(f"{each}, {how}", own, peer, each, depth, rounds, share * less) for each in commands for depth in _REQUESTS
+            ]
 
         figures = compared("one node asked", (nodes, _ask_one), (replicated, _ask_one))
         with _redis_cluster() as redis_cluster:
@@ -73,6 +81,11 @@ def run(rounds: int, quick: bool) -> list[Figure]:
             # Nothing else is pinned.
             os.sched_setaffinity(front.pid, os.sched_getaffinity(0))
             figures += compared("through a proxy", ([front, *nodes], _ask_one), (replicated, _ask_one))
+        for level, number in _LEVELS.items():
+            _said(nodes[0], "HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
+            ask = partial(_benchmark, ("--dbnum", str(number)))
+            ask(nodes, "SET", 16, _KEYS_COUNT)
+            figures += compared(f"level {level}", (nodes, ask), (replicated, _ask_one), less=_LEVELS_SHARE)
     return figures
 
 
@@ -108,7 +121,11 @@ def _ask_one(servers: Sequence[Server], command: str, depth: int, count: int) ->
 
 
 def _ask_cluster(servers: Sequence[Server], command: str, depth: int, count: int) -> None:
-    words = ["redis-benchmark", "--cluster", "-p", str(servers[0].port), "-t", command.lower(), "-c", "50", "-d", "64", "-q"]
+    _benchmark(("--cluster",), servers, command, depth, count)
+
+
+def _benchmark(options: Sequence[str], servers: Sequence[Server], command: str, depth: int, count: int) -> None:
+    words = ["redis-benchmark", *options, "-p", str(servers[0].port), "-t", command.lower(), "-c", "50", "-d", "64", "-q"]
     subprocess.run([*words, "-r", str(_KEYS_COUNT), "-P", str(depth), "-n", str(count)], capture_output=True, check=True)
 
 
