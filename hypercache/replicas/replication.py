@@ -14,7 +14,7 @@ from hypercache.replicas.joint_answers import JointAnswers, take_answers
 from hypercache.replicas.repair import Repair
 from hypercache.replicas.replicate_handler import ReplicateHandler
 from hypercache.replicas.replicator import RingReplicator
-from hypercache.replicas.sync_handlers import DigestHandler, HandoverHandler, JointDigestHandler, PullHandler, RecordsHandler
+from hypercache.replicas.sync_handlers import sync_handlers
 from hypercache.replication.changes import Changes
 from hypercache.replication.feed import Feed
 from hypercache.wire.messages import RecordsTaken
@@ -95,11 +95,7 @@ class Replication:
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, JointAnswers(self._clock)),
             ToldHandler(RecordsTaken, take_answers),
-            DigestHandler(self.anti_entropy),
-            JointDigestHandler(self.anti_entropy),
-            PullHandler(self.anti_entropy),
-            RecordsHandler(self.anti_entropy, applier),
-            HandoverHandler(self._handover_source),
+            *sync_handlers(self.anti_entropy, applier, self._handover_source),
         ]
 
     def figures(self) -> dict[str, str | int | float]:

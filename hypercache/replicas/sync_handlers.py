@@ -1,8 +1,8 @@
-"""DigestRequest, JointDigest, SlotPull, SlotRecords, HandoverRequest: a member wants to be level with this node."""
+"""The handlers of anti-entropy and handover: DigestRequest, JointDigest, SlotPull, SlotRecords, HandoverRequest."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer
 
@@ -11,100 +11,43 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import DigestRequest, GenericError, HandoverRequest, JointDigest, SlotPull, SlotRecords
 
 if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
+    from collections.abc import Callable
 
     from hypercache.net.peer import PeerContext
     from hypercache.replicas.anti_entropy import AntiEntropy
     from hypercache.replicas.handover_source import HandoverSource
     from hypercache.replication.apply import Applier
     from hypercache.wire import Message
-    from hypercache.wire.messages import ReplicateResponse, SlotPullResponse
 
 
 @implementer(IMessageHandler)
-class DigestHandler:
-    """Answers DigestRequest."""
+class SyncHandler:
+    """Answers one type of message; to members alone, since it is about keys that are theirs too."""
 
-    message_type = DigestRequest.TYPE
     requires_auth = True
 
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
-        self._anti_entropy = anti_entropy
+    def __init__(self, request: type[Message], answer: Callable[[PeerContext, Any], Any]) -> None:
+        self.message_type = request.TYPE
+        self._answer = answer
 
-    def handle(self, context: PeerContext, message: DigestRequest) -> Message | Deferred[Message]:
-        """Say which slots differ; to members alone, since it is said of keys that are theirs too."""
+    def handle(self, context: PeerContext, message: Message) -> Any:
+        """Answer a member."""
         if not context.member:
-            return _stranger()
-        return self._anti_entropy.answer_digests(message, context.stamp, _view(context))
+            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are made level")
+        return self._answer(context, message)
 
 
-@implementer(IMessageHandler)
-class JointDigestHandler:
-    """Answers JointDigest."""
-
-    message_type = JointDigest.TYPE
-    requires_auth = True
-
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
-        self._anti_entropy = anti_entropy
-
-    def handle(self, context: PeerContext, message: JointDigest) -> Message:
-        """Say whether the slots differ."""
-        return self._anti_entropy.answer_joint(message, context.stamp, _view(context)) if context.member else _stranger()
-
-
-@implementer(IMessageHandler)
-class PullHandler:
-    """Answers SlotPull."""
-
-    message_type = SlotPull.TYPE
-    requires_auth = True
-
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
-        self._anti_entropy = anti_entropy
-
-    def handle(self, context: PeerContext, message: SlotPull) -> GenericError | SlotPullResponse | Deferred[SlotPullResponse]:
-        """Send a member what it lacks, and say what this node lacks."""
-        if not context.member:
-            return _stranger()
-        return self._anti_entropy.answer_pull(context.node_id, message, _view(context))
-
-
-@implementer(IMessageHandler)
-class RecordsHandler:
-    """Takes SlotRecords."""
-
-    message_type = SlotRecords.TYPE
-    requires_auth = True
-
-    def __init__(self, anti_entropy: AntiEntropy, applier: Applier) -> None:
-        self._anti_entropy = anti_entropy
-        self._applier = applier
-
-    def handle(self, context: PeerContext, message: SlotRecords) -> GenericError | Deferred[ReplicateResponse]:
-        """Take what a member saw this node lack."""
-        return self._anti_entropy.take(self._applier, message) if context.member else _stranger()
-
-
-@implementer(IMessageHandler)
-class HandoverHandler:
-    """Answers HandoverRequest."""
-
-    message_type = HandoverRequest.TYPE
-    requires_auth = True
-
-    def __init__(self, handover_source: HandoverSource) -> None:
-        self._handover_source = handover_source
-
-    def handle(self, context: PeerContext, message: HandoverRequest) -> GenericError | Deferred[Message]:
-        """Tell a member when it has been sent all changes."""
-        return self._handover_source.answer(context.node_id, _view(context) or 0) if context.member else _stranger()
+def sync_handlers(anti_entropy: AntiEntropy, applier: Applier, source: HandoverSource) -> list[SyncHandler]:
+    """Return the handlers of a node."""
+    return [
+        SyncHandler(DigestRequest, lambda context, message: anti_entropy.answer_digests(message, context.stamp, _view(context))),
+        SyncHandler(JointDigest, lambda context, message: anti_entropy.answer_joint(message, context.stamp, _view(context))),
+        SyncHandler(SlotPull, lambda context, message: anti_entropy.answer_pull(context.node_id, message, _view(context))),
+        SyncHandler(SlotRecords, lambda context, message: anti_entropy.take(applier, message)),
+        SyncHandler(HandoverRequest, lambda context, message: source.answer(context.node_id, _view(context) or 0)),
+    ]
 
 
 def _view(context: PeerContext) -> int | None:
     extension = context.extension
     return extension.more.view if extension is not None and extension.more is not None else None
-
-
-def _stranger() -> GenericError:
-    return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are made level")

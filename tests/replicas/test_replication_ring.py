@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.replicas.sync_handlers import JointDigestHandler
+from hypercache.replicas.anti_entropy import AntiEntropy
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import (
@@ -357,9 +357,7 @@ def test_a_member_that_answers_late_is_not_asked_more_meanwhile(net: Network) ->
 
 
 def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        JointDigestHandler, "handle", lambda self, context, message: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, "")
-    )
+    monkeypatch.setattr(AntiEntropy, "answer_joint", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.level()
