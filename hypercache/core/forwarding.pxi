@@ -12,6 +12,8 @@ cdef enum:
     POST_COUNT = 1024
     POST_BYTES = 1 << 18
     PENDING_BATCH_BYTES = 1 << 20
+    # Nobody joins the GETs of a longer pipeline: to keep their keys costs as much as a node takes to answer them.
+    JOINED_MAX_COUNT = 8
 
 
 cdef struct Stop:
@@ -387,7 +389,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
                 if guarded and gated is None:
                     gated = GatedBatch(pending, post)
                 run_all_own(pending, gated, &requests[at], found - at)
-            if reads is not None:
+            if reads is not None and pending.count <= JOINED_MAX_COUNT:
                 open_reads(engine, post, pending, reads, &requests[at], found - at)
             pending.end_at = requests[found - 1].end
             if status != WHOLE or not pending.is_last() or pending.own.size > engine.replies_max:
