@@ -148,14 +148,24 @@ cdef inline bint has_room_in_log(Engine engine) except -1:
     return not (engine.table.limit or engine.core.memory.bound) or engine.core.keyspace.make_room(engine.store)
 
 
+cdef inline bint answer_get(Engine engine, bytes key, Output* out) except -1:
+    """Answer a GET; False where that is for Python."""
+    cdef Record* record = engine.table.find(key)
+    return (record == NULL or not engine.table.has_expired(record)) and engine.answer_value(record, out)
+
+
 cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1:
     """Run the reads that a log has let run; Python asks it again for those that something has come in the way of."""
     cdef GatedBatch reads = pending.reads
     cdef int at = 0
+    cdef bint is_unwatched = engine.store.events is None
     call = engine.other.call_here
     while at < pending.count and not engine.core.paused and engine.store.log is reads.log:
         if out.size + engine.long_bytes > engine.replies_max:
             break
+        if pending.stops[at].op == GET and is_unwatched and answer_get(engine, reads.requests[at][1], out):
+            at += 1
+            continue
         reply = call(reads.entries[at], reads.requests[at])
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
             add_reply(engine, reads.entries[at], reply, out)
