@@ -19,6 +19,9 @@ cdef enum:
 cdef struct Stop:
     int forwarded_batch  # which of a pending batch's forwarded batches has the reply; -1 for what ran here
     int op
+    # Of what ran here: where its reply ends among the own ones, and how many long strings there are up to there.
+    size_t own_end
+    int long_count
 
 
 @cython.final
@@ -55,19 +58,34 @@ cdef class Post:
             bundle = self.bundles[key] = Bundle(self, node, store, resp3, writes)
         return <Bundle>bundle
 
+    cdef int hand_in(self) except -1:
+        """Have guards and logs hear of all batches that are whole; no connection goes on meanwhile."""
+        cdef GatedBatch batch
+        self.busy += 1
+        try:
+            for batch in self.gated:
+                if not batch.is_handed_in and batch.pending.since_ns:
+                    batch.hand_in()
+        finally:
+            self.busy -= 1
+        return 0
+
     cdef int flush(self) except -1:
         """Send all there is, unless somebody puts something in: who does that sends it."""
         cdef dict bundles
+        cdef GatedBatch batch
         while (self.bundles or self.gated) and not (self.busy or self.at_door):
             bundles, self.bundles = self.bundles, {}
-            gated, self.gated = self.gated, []
             self.count = self.size = 0
             for bundle in bundles.values():
                 self.send(bundle)
+            self.hand_in()
+            gated, self.gated = self.gated, []
             self.busy += 1
             try:
                 for batch in gated:
-                    (<GatedBatch>batch).ask()
+                    if batch.is_answered:
+                        batch.released(batch.outcome)
             finally:
                 self.busy -= 1
         return 0
@@ -269,8 +287,9 @@ cdef class PendingBatch:
     # Where the first request stands behind them.
     cdef size_t end_at
     cdef bint writes
-    # The replies to what ran here.
+    # The replies to what ran here, and the long strings among them as `Engine` has those.
     cdef Output own
+    cdef list long_texts
     # Reads that a log has let run; None where there are none.
     cdef GatedBatch reads
     cdef int64_t since_ns
@@ -294,7 +313,7 @@ cdef class PendingBatch:
             if stops == NULL:
                 raise MemoryError
             self.stops, self.room = stops, 4 * self.room + 4
-        self.stops[self.count] = Stop(forwarded_batch, op)
+        self.stops[self.count] = Stop(forwarded_batch, op, 0, 0)
         self.count += 1
         return 0
 
@@ -392,7 +411,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
             if reads is not None and pending.count <= JOINED_MAX_COUNT:
                 open_reads(engine, post, pending, reads, &requests[at], found - at)
             pending.end_at = requests[found - 1].end
-            if status != WHOLE or not pending.is_last() or pending.own.size > engine.replies_max:
+            if status != WHOLE or not pending.is_last() or pending.own.size + engine.long_bytes > engine.replies_max:
                 break
             reader.keep_arguments()
             at = 0
@@ -408,6 +427,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
                     break
     finally:
         post.busy -= 1
+        pending.long_texts = engine.long_texts
         engine.long_texts, engine.long_bytes = long_texts, long_bytes
     pending.begin()
     return True
@@ -539,11 +559,14 @@ cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* req
 cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, int count) except -1:
     """Run those that are for this node. ``gated`` hears of them, where the store has a guard."""
     cdef Engine engine = pending.engine
+    cdef Stop* stop
     cdef int at
     for at in range(count):
         engine.fetch_ahead(requests, at, count)
         if is_own(engine, &requests[at]):
             run_own(engine, &requests[at], &pending.own)
+            stop = &pending.stops[pending.count - count + at]
+            stop.own_end, stop.long_count = pending.own.size, 0 if engine.long_texts is None else len(engine.long_texts)
             if gated is not None:
                 gated.add(&requests[at], engine.list_of(&requests[at]))
     return 0
@@ -559,15 +582,9 @@ cdef int run_own(Engine engine, Request* request, Output* out) except -1:
             call = engine.router.bounded(engine.session, call)
         reply = call(core.entries[request.op], engine.list_of(request))
         for text in ((reply,) if type(reply) is bytes else reply):
-            add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+            engine.add_text(text, out)
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
             core.server.count_error(core.entries[request.op], reply)
-    if engine.long_texts is not None:
-        # It must be found again by where it stands.
-        text = b"".join(engine.pieces_of(out))
-        engine.long_bytes = 0
-        out.size = 0
-        add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
     return 0
 
 
@@ -577,7 +594,7 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
     cdef ForwardedBatch forwarded_batch
     cdef Core core = engine.core
     cdef int64_t took
-    cdef int at, which
+    cdef int at, which, text = 0
     cdef size_t begin = 0, end
     if pending.missing:
         return False
@@ -590,17 +607,21 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     for at in range(pending.count):
         core.note_one(pending.stops[at].op, took)
-    if not pending.forwarded_batches:
-        if pending.own.size:
-            add(out, pending.own.at, pending.own.size)
-    elif len(pending.forwarded_batches) == 1 and pending.own.at == NULL:
+    if not pending.forwarded_batches and pending.long_texts is None:
+        add(out, pending.own.at, pending.own.size)
+    elif len(pending.forwarded_batches) == 1 and pending.own.at == NULL and pending.long_texts is None:
         forwarded_batch = pending.forwarded_batches[0]
         add_slice(engine, forwarded_batch, forwarded_batch.end, out)
     else:
         for at in range(pending.count):
             which = pending.stops[at].forwarded_batch
             if which < 0:
-                end = reply_end(pending.own.at, begin, pending.own.size)
+                while text < pending.stops[at].long_count:
+                    end, long_text = pending.long_texts[text]
+                    add(out, pending.own.at + begin, end - begin)
+                    engine.add_text(long_text, out)
+                    begin, text = end, text + 1
+                end = pending.stops[at].own_end
                 add(out, pending.own.at + begin, end - begin)
                 begin = end
             else:

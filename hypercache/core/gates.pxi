@@ -19,6 +19,9 @@ cdef class GatedBatch:
     cdef object owned
     cdef list entries, requests, slots
     cdef int resp
+    # `is_answered`: nothing is waited for; `outcome` is what `released` is to be given then.
+    cdef bint is_handed_in, is_answered
+    cdef object outcome
 
     def __cinit__(self, PendingBatch pending, Post post):
         cdef Engine engine = pending.engine
@@ -28,6 +31,7 @@ cdef class GatedBatch:
         self.entries, self.requests, self.slots = [], [], []
         pending.missing += 1
         post.gated.append(self)
+        engine.core.post = post
 
     cdef int add(self, Request* request, list arguments) except -1:
         self.entries.append(self.pending.engine.core.entries[request.op])
@@ -35,33 +39,31 @@ cdef class GatedBatch:
         self.slots.append(request.slot)
         return 0
 
-    cdef int ask(self) except -1:
-        """Have the guard hold the replies, or the log take the commands."""
+    cdef int hand_in(self) except -1:
+        """Have the guard hold the replies, or the log take the commands, once. No connection goes on meanwhile."""
         cdef Engine engine
+        if self.is_handed_in:
+            return 0
+        self.is_handed_in = True
+        engine = self.pending.engine
         try:
-            self.hand_in()
+            if self.log is None:
+                # Nobody waits for the changes of a slot that was given up since.
+                if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
+                    self.outcome = _LOST_WRITE if self.pending.writes else _LOST_READ
+                self.is_answered = self.outcome is not None or not self.guard.hold(self.entries, self.requests, self.released)
+            elif self.pending.writes:
+                self.log.write(self.resp, self.requests, self.applied)
+            else:
+                self.log.read(self.cleared)
         except Exception as failure:
             # One bug must not leave the other clients of the round without replies.
-            if self.pending is not None:
-                engine = self.pending.engine
-                self.applied([engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries))
-        return 0
-
-    cdef int hand_in(self) except -1:
-        if self.log is None:
-            # Nobody waits for the changes of a slot that was given up since.
-            if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
-                self.released(_LOST_WRITE if self.pending.writes else _LOST_READ)
-            elif not self.guard.hold(self.entries, self.requests, self.released):
-                self.released(None)
-        elif self.pending.writes:
-            self.log.write(self.resp, self.requests, self.applied)
-        else:
-            self.log.read(self.cleared)
+            self.is_answered = True
+            self.outcome = [engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries)
         return 0
 
     def released(self, fault):
-        """Let the replies go; with an error line, that goes in the place of each."""
+        """Let the replies go; where something went wrong, what `applied` takes goes in their place."""
         if fault is None:
             self.end()
         else:
@@ -69,13 +71,19 @@ cdef class GatedBatch:
 
     def applied(self, outcome):
         """Take a reply for each command, or one error line."""
-        cdef Engine engine = self.pending.engine
+        cdef PendingBatch pending = self.pending
+        cdef Engine engine = pending.engine
         cdef bytes reply
+        cdef int at = 0
         if type(outcome) is str:
             outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
-        self.pending.own.size = 0
+        pending.own.size, pending.long_texts = 0, None
         for entry, reply in zip(self.entries, outcome):
-            add_reply(engine, entry, reply, &self.pending.own)
+            while pending.stops[at].forwarded_batch >= 0:
+                at += 1
+            add_reply(engine, entry, reply, &pending.own)
+            pending.stops[at].own_end, pending.stops[at].long_count = pending.own.size, 0
+            at += 1
         self.end()
 
     def cleared(self, fault):

@@ -461,6 +461,7 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
     programme = core.programme
     if programme is None or caller.rights is not None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
+    core.hand_in()
     programme.caller, programme.count, programme.done, programme.serves_others = caller, count, 0, False
     programme.replies.size, programme.room = 0, caller.replies_max - out.size
     memcpy(programme.requests, requests, count * sizeof(Request))

@@ -19,6 +19,7 @@ cdef frozenset _NOTHING = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
 cdef class Door
 cdef class PendingBatch
 cdef class GatedBatch
+cdef class Post
 cdef class Line
 cdef class PeerLine
 cdef class Stage
@@ -84,6 +85,8 @@ cdef class Core:
     # Runs scripts without Python; None where there are none.
     cdef Programme programme
     cdef object explain
+    # Where batches wait for the end of the round (`gates.pxi`); None where none ever did.
+    cdef Post post
     # How often each took how long (`hypercache.resp.durations`), and all together; what was run since the clock was read last.
     cdef int64_t[KNOWN_MAX_COUNT][DURATIONS_COUNT] durations
     cdef int64_t[KNOWN_MAX_COUNT] total_ns
@@ -213,6 +216,11 @@ cdef class Core:
         # Each world of Lua says so, and one may be made for the very script that is about to be played.
         if self.programme is None:
             self.programme = Programme(self, finders)
+
+    cpdef hand_in(self):
+        """Have guards hear of what was run, before a script begins: they tell of all changes, and it may be set aside half done."""
+        if self.post is not None and self.post.gated:
+            self.post.hand_in()
 
     def allowed_by(self, rights):
         """Return what rights say of each command: 1 where it may run, `IF_PREFIXED` where its keys decide, 0 where more does."""

@@ -61,6 +61,8 @@ class Aside:
         """Run some work. Returns None where the reply comes by `Session.later`."""
         if self.switch is None or self.is_within:
             return work()
+        if self._server.core is not None:
+            self._server.core.hand_in()
         found = self.switch(work)
         if found is LEFT:
             self.leave(session)

@@ -130,6 +130,34 @@ def test_a_guard_s_bug_leaves_no_client_without_a_reply(doorway: Doorway) -> Non
     assert len(doorway.node.failures) == 2
 
 
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_guard_hears_of_a_command_before_a_script_of_the_same_round_begins(doorway: Doorway, in_transaction: bool) -> None:
+    doorway.node.server.aside.clock = doorway.net.clock
+    guard, key = Guard(doorway.node.keyspace.by_index(1)), doorway.net.key_of(1, 0)
+    first, second = doorway.call(), doorway.call()
+    first.send(request("SELECT", 1))
+    doorway.turn()
+    seen: list[int] = []
+    guard.hold = lambda *_: seen.append(len(doorway.node.store))
+    script = request("EVAL", "return redis.call('set', KEYS[1], 1)", 1, key)
+    first.send(request("GET", key))
+    second.send(request("MULTI") + script + request("EXEC") if in_transaction else script)
+    doorway.turn()
+    assert (seen, len(doorway.node.store), first.received()) == ([0], 1, OK + b"$-1\r\n")
+
+
+def test_long_strings_are_handed_on_in_their_places_without_a_copy(three: Doorway) -> None:
+    Guard(three.node.store).holds = False
+    own, other, value = three.net.key_of(1, 0), three.net.key_of(2, 0), bytes(300_000)
+    three.node.store.put(own, value)
+    caller = three.call()
+    pieces = caller.engine.feed(request("STRLEN", own) + request("GET", own) * 2, three.net.now_ms())
+    assert b"".join(pieces) == integer(len(value)) + bulk(value) * 2
+    assert sum(piece is value for piece in pieces) == 2
+    sent = request("GET", own) + request("INCR", other) + request("GETRANGE", own, 0, -1) + request("INCR", other)
+    assert three.node.client().raw(sent) == bulk(value) + integer(1) + bulk(value) + integer(2)
+
+
 def test_a_key_that_has_expired_is_deleted_by_a_write_where_keys_do_not_expire_alone(doorway: Doorway) -> None:
     store, key = doorway.node.store, doorway.net.key_of(1, 0)
     Guard(store).holds = False
