@@ -332,8 +332,9 @@ class LocalPersistence:
         }
         if self.loading:
             return figures | self._load_figures()
+        untold = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
         figures |= {
-            "rdb_changes_since_last_save": saver.changes if saver else 0,
+            "rdb_changes_since_last_save": saver.changes + untold if saver else 0,
             "rdb_bgsave_in_progress": int(self.saving),
             "rdb_last_save_time": self.last_save_ms // 1000,
             "rdb_last_bgsave_status": "err" if saver and saver.last_error is not None else "ok",

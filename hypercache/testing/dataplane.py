@@ -217,6 +217,9 @@ def _is_well(world: World) -> bool:
         primary = world.nodes.get(acting.primary)
         if primary is None or not primary.serves(slot) or not primary.quorum.holds_lease():
             return False
+        # Its replicas may have a change whose answer was lost with a link that is not back yet.
+        if primary.quorum.figures()["quorum_pending"]:
+            return False
         if len({world.nodes[node].digest(slot) for node in acting.nodes}) > 1:
             return False
         if any(world.nodes[node].levels.level(slot) < acting.tenure for node in acting.nodes):

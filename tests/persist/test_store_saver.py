@@ -135,6 +135,7 @@ def test_snapshots_are_due_by_time_and_changes() -> None:
     assert saves() == 1
     for number in range(150):
         node.store.put(b"%d" % number, b"value")
+    assert node.kept.figures()["rdb_changes_since_last_save"] == 150
     node.settle()
     assert node.kept.figures()["rdb_changes_since_last_save"] == 150
     node.pass_time(5)

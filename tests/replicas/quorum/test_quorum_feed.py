@@ -67,3 +67,7 @@ def test_all_that_waits_of_a_slot_is_in_one_message_however_much_that_is() -> No
 def test_short_values_do_not_wait_for_a_long_one_of_another_slot() -> None:
     values = {b"{a}": b"", b"{b}1": b"", b"{b}2": bytes(2 * QUORUM_BATCH_BYTES), b"{c}": b""}
     assert told_in_messages(values) == [[b"{a}"], [b"{b}1", b"{b}2"], [b"{c}"]]
+
+
+def test_a_change_whose_answer_was_lost_with_its_link_is_told_again() -> None:
+    assert simulate_data(900832).answered
