@@ -170,9 +170,9 @@ class QuorumReplica:
     # Pulling
 
     def resume(self) -> None:
-        """Ask again for what could not be had: another version of the ring is in force."""
+        """Ask again for what could not be had: another version of the ring is in force, or a link is back."""
         for node_id, lacking in self._lacking.items():
-            if lacking:
+            if lacking and self._node.is_linked(node_id):
                 self._node.call_later(self._pull, node_id)
 
     def _pull(self, node_id: int) -> None:
@@ -191,8 +191,9 @@ class QuorumReplica:
             self._asking[node_id] = self._asking.get(node_id, 0) + 1
             if not self._node.ask(node_id, message, partial(self._pulled, node_id, view, slots)):
                 self._asking[node_id] -= 1
-                # It asks again when it is back.
-                lacking.clear()
+                # A primary does not ask again of a replica that is level with its tenure.
+                lacking.update(dict.fromkeys(slots))
+                return
 
     def _pulled(self, node_id: int, view: int, asked: list[int], answer: Message | None) -> None:
         """Take what the primary has; all of it is here then."""

@@ -384,6 +384,7 @@ class QuorumStores(Sink):
         self.wants_lease()
         for store in list(self.stores.values()):
             store.primary.tick(now)
+            store.replica.resume()
         self._changes.poke()
         self._send()
 

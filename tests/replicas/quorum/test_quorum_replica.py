@@ -43,6 +43,9 @@ class Node:
         self.asked: list[tuple[QuorumPull, Callable[[Any], None]]] = []
         self.told: list[Any] = []
 
+    def is_linked(self, node_id: int) -> bool:
+        return True
+
     def call_later(self, function: Callable[..., None], *arguments: Any) -> None:
         function(*arguments)
 
