@@ -216,6 +216,8 @@ QUORUM_BATCH_COUNT: Final = 256
 QUORUM_BATCH_BYTES: Final = 256 * KIB
 # What a message keeps free beside the longest value.
 QUORUM_FRAME_SPARE_BYTES: Final = 64 * KIB
+# Compiled code makes values of up to so much without a look at a store's bound (`PENDING_BATCH_BYTES` in core/forwarding.pxi).
+QUORUM_UNCHECKED_VALUE_BYTES: Final = 1 * MIB
 QUORUM_WINDOW_COUNT: Final = 8
 QUORUM_RETRY_SECONDS: Final = 0.05
 # Slots in one pull, so many that it tells of about so many keys and brings about so many bytes; pulls of one node at once; slots of
@@ -438,9 +440,9 @@ RAFT_DISK_RETRY_SECONDS: Final = 1.0
 RAFT_ANSWERS_MAX_COUNT: Final = 65_536
 RAFT_ANSWER_SECONDS: Final = 5.0
 RAFT_RESIGN_SECONDS: Final = 1.0
-# How long a node that stops waits for others to serve what it served.
-STARTS_KNOWN_SECONDS: Final = 5.0
 # How long a change of a store of level quorum waits until the log knows of the nodes that have just started.
+STARTS_KNOWN_SECONDS: Final = 5.0
+# How long a node that stops waits for others to serve what it served.
 PARTING_SECONDS: Final = 2.0
 RAFT_PROPOSALS_MAX_COUNT: Final = RAFT_SESSION_ANSWERS_MAX_COUNT // 2
 RAFT_PROPOSALS_MAX_BYTES: Final = 64 * MIB

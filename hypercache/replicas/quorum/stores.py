@@ -16,6 +16,7 @@ from hypercache.limits import (
     QUORUM_HELD_MAX_COUNT,
     QUORUM_HELD_SECONDS,
     QUORUM_TICK_SECONDS,
+    QUORUM_UNCHECKED_VALUE_BYTES,
     QUORUM_WHOLE_SECONDS,
     REPLICATION_OUTBOX_MAX_COUNT,
     REQUEST_TIMEOUT_SECONDS,
@@ -234,7 +235,9 @@ class QuorumStores(Sink):
         return self._ring.committed.owned_by(store.replicas)
 
     def serves_all(self, store: Any) -> bool:
-        """Say whether a command may run at this moment, whichever of this node's slots of a store it is on."""
+        """Say whether a command may run unchecked at this moment, whichever of this node's slots of a store it is on."""
+        if self.value_max < QUORUM_UNCHECKED_VALUE_BYTES:
+            return False
         part = self.of(store)
         return part is not None and self.holds_lease() and not part.primary.pending.is_full and 1 not in part.primary.unserved
 

@@ -247,6 +247,19 @@ def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: 
 
 def test_a_value_that_no_frame_holds_is_refused_before_it_is_written(whole: Cluster) -> None:
     for node in whole.nodes:
+        node.quorum.value_max = 1000
+    client = whole.nodes[0].client()
+    assert client.run("set", "k", "x" * 1001).startswith(b"-ERR a value of a store of level quorum has at most 1000 bytes")
+    assert client.run("set", "k", "x" * 900) == b"+OK\r\n"
+    assert client.run("append", "k", "x" * 200).startswith(b"-ERR")
+    assert client.run("setrange", "k", 2000, "x").startswith(b"-ERR")
+    assert client.run("strlen", "k") == b":900\r\n"
+    for node in whole.nodes:
+        node.quorum.value_max = 1 << 20
+
+
+def test_the_bound_on_values_holds_where_compiled_code_runs_the_commands(whole: Cluster) -> None:
+    for node in whole.nodes:
         node.quorum.value_max = 2_000_000
     client = whole.nodes[0].client()
     assert client.run("set", "k", "x" * 2_000_001).startswith(b"-ERR a value of a store of level quorum has at most 2000000 bytes")
