@@ -40,12 +40,9 @@ cdef class GatedBatch:
         return 0
 
     cdef int hand_in(self) except -1:
-        """Have the guard hold the replies, or the log take the commands, once. No connection goes on meanwhile."""
-        cdef Engine engine
-        if self.is_handed_in:
-            return 0
+        """Have the guard hold the replies, or the log take the commands. No connection goes on meanwhile."""
+        cdef Engine engine = self.pending.engine
         self.is_handed_in = True
-        engine = self.pending.engine
         try:
             if self.log is None:
                 # Nobody waits for the changes of a slot that was given up since.
@@ -115,7 +112,7 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
     cdef GatedBatch gated
     cdef Request* request
     cdef size_t begin = requests[at].begin
-    cdef int status = WHOLE
+    cdef int place, status = WHOLE
     cdef bint writes
     if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[at]):
         return False

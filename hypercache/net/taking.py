@@ -17,8 +17,9 @@ from hypercache.core import COMPILED
 from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.direct_send import DirectSend
 from hypercache.net.lifecycle import LinkState
+from hypercache.replication.apply import DONE
 from hypercache.wire import Extension
-from hypercache.wire.messages import CommandReply, ReplicateResponse
+from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
     from hypercache.net.answering import Answering
@@ -37,7 +38,7 @@ class Taking:
     """
 
     REPLY: Final = CommandReply
-    TAKEN: Final = ReplicateResponse(0, 0)
+    TAKEN: Final = DONE
 
     __slots__ = (
         "_answering",

@@ -6,13 +6,14 @@ until the slot changes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from xxhash import xxh64_intdigest
 
 from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
 from hypercache.slots import flags_of, numbered, slots_in
+from hypercache.store.table import NEVER
 from hypercache.store.upkeep import Upkeep
 
 if TYPE_CHECKING:
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 
     from hypercache.store.eviction import EvictionPolicy
     from hypercache.store.tombstones import Tombstones
-
-
-_NEVER: Final = 1 << 63
 
 
 class _Digest(msgspec.Struct, frozen=True, gc=False):
@@ -110,7 +108,7 @@ class Slotwise(Upkeep):
             return joint.digest
         count_in, held, version_of = self.table.count_in, self._digests, self.table.version
         total = anew = 0
-        until = _NEVER
+        until = NEVER
         for slot in slots:
             count = count_in(slot)
             if count:

@@ -44,7 +44,7 @@ class Told(msgspec.Struct, frozen=True, gc=False):
 
 
 class Primary(Protocol):
-    """What an outbox needs of the primary (`hypercache.replicas.quorum.primary.QuorumPrimary`)."""
+    """What a feed needs of the primary (`hypercache.replicas.quorum.primary.QuorumPrimary`)."""
 
     tenures: dict[int, Tenure]
     in_step: Tenures

@@ -306,7 +306,7 @@ class QuorumPrimary:
                 # It is gone without a trace, which the others could not be told.
                 stamp = store.next_stamp()
                 store.apply_delete(key, stamp)
-            if tenure.phase is Phase.SERVING:
+            if tenure.serves:
                 self._write(slot, key, stamp, tenure)
             self._tell_all(slot, key, tenure)
         self.stir()
