@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,12 +14,23 @@ from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
 pytestmark = pytest.mark.process
 
 
 def client_of(node: NodeProcess) -> redis.Redis:
     return redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS, decode_responses=True)
+
+
+def copy_at_one_moment(node: NodeProcess, to: Path) -> None:
+    """Copy a node's data as a snapshot of its volume would: a node that runs renames and removes files meanwhile."""
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+        shutil.copytree(node.directory / "data", to)
+    finally:
+        node.process.send_signal(signal.SIGCONT)
 
 
 @pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.trial), 2])
@@ -27,9 +40,7 @@ def test_a_copy_beside_its_original_takes_no_writes_and_says_why(start_node: Cal
     original = start_node(*join, name="2") if count == 2 else first
     with client_of(first) as asker, client_of(original) as client:
         wait_until(lambda: asker.info("replication")["hypercache_level_members"] == count - 1, what="the members")
-        # What is just being written has another name yet.
-        ignore = shutil.ignore_patterns("*.new")
-        shutil.copytree(original.directory / "data", original.directory.with_name("copy") / "data", ignore=ignore)
+        copy_at_one_moment(original, original.directory.with_name("copy") / "data")
         copy = start_node(*join, name="copy")
         with client_of(copy) as other:
             for command in (
