@@ -25,6 +25,10 @@ its like have damaged there it finds only where it looks; here it is refused at 
 UNORDERED: Final = frozenset(name for family in FAMILIES.values() for name in family.unordered)
 # A reply of more than these is by chance.
 _DRAWING: Final = frozenset((b"spop", b"srandmember", b"hrandfield", b"zrandmember"))
+# A MULTI by chance would stay open beyond its pipeline, and take in the keys of another tag.
+_FRAMING: Final = frozenset((b"multi", b"exec", b"discard"))
+_MISPLACED_INSIDE: Final = ([b"multi"], [b"exec"], [b"exec", b"x"], [b"discard"])
+_MISPLACED_OUTSIDE: Final = _MISPLACED_INSIDE[1:]
 _RELATIVE: Final = frozenset((b"ex", b"px", b"bylex"))
 _LENGTHENING: Final = frozenset((b"setbit", b"getbit", b"bitfield", b"bitfield_ro", b"setrange"))
 _OFFSET_MAX: Final = 1_000_000
@@ -45,7 +49,7 @@ class Sent(msgspec.Struct, frozen=True):
 
 
 def _is_steady(args: list[bytes]) -> bool:
-    if not args or args[0].lower() in LEFT_OUT | _DRAWING or any(each.lower() in _RELATIVE for each in args[2:]):
+    if not args or args[0].lower() in LEFT_OUT | _DRAWING | _FRAMING or any(each.lower() in _RELATIVE for each in args[2:]):
         return False
     # Values of a store of level raft may not become so long.
     if args[0].lower() in _LENGTHENING and any(each.isdigit() and int(each) > _OFFSET_MAX for each in args):
@@ -84,8 +88,12 @@ def pipeline(rng: random.Random, tag: bytes) -> list[Sent]:
             queued = [command(rng, tag) for _ in range(rng.randrange(6))]
             watched = [Sent([b"watch", tag + b"K"], True)] if rng.random() < 0.3 else []
             end = rng.choice((b"exec", b"exec", b"exec", b"discard"))
-            sent += [*watched, Sent([b"multi"], True), *(Sent(each.args, True) for each in queued)]
-            sent.append(Sent([end], all(each.ordered for each in queued)))
+            ordered = all(each.ordered for each in queued)
+            if rng.random() < 0.1:
+                queued.insert(rng.randint(0, len(queued)), Sent(rng.choice(_MISPLACED_INSIDE), ordered))
+            sent += [*watched, Sent([b"multi"], True), *queued, Sent([end], ordered)]
+        elif chance < 0.11:
+            sent.append(Sent(rng.choice(_MISPLACED_OUTSIDE), True))
         elif chance < 0.25:
             inner = command(rng, tag)
             script = rng.choice((SCRIPT, CATCHING))
