@@ -293,7 +293,7 @@ STORAGE_FLUSH_SECONDS: Final = 0.005
 STORAGE_QUEUE_MAX_COUNT: Final = 1_000_000
 STORAGE_TIMEOUT_SECONDS: Final = 5.0
 STORAGE_RETRY_SECONDS: Final = 1.0
-# What a storage node refuses while it takes others is brought again after so long, so many changes at once.
+# What a storage node refuses while it takes others is brought again at intervals that grow up to this, so many changes at once.
 STORAGE_REFUSED_SECONDS: Final = 300.0
 STORAGE_REFUSED_COUNT: Final = 64
 # A long value that changes in small steps is written whole to storage nodes no faster than this, and how far they may be behind.

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
-from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS
+from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS, STORAGE_RETRY_SECONDS
 
 NO_STAMP: Final = 1 << 128
 """Later than any."""
 
 
 class SetAside:
-    """Knows them by their numbers, and says when they are due."""
+    """Knows them by their numbers, and says when they are due.
+
+    The fault may pass soon (one server of a Redis cluster fails over) or never (a value is too long): the pause doubles while
+    refusals go on, and is short again once a round is taken.
+    """
 
     def __init__(self, bring_again: Callable[[list[int]], None], *, clock: Any) -> None:
         self._bring_again = bring_again  # called with some numbers, those first that have waited longest
         self._clock = clock
         self._stamps: dict[int, int] = {}
         self._timer: Any = None
+        self._pause_seconds = STORAGE_RETRY_SECONDS
+        self._refused_at = self._brought_at = -math.inf
 
     def __len__(self) -> int:
         return len(self._stamps)
@@ -29,7 +36,10 @@ class SetAside:
 
     def add(self, number: int, stamp: int) -> None:
         """Set a change aside."""
-        self._stamps[number] = stamp
+        now = self._clock.seconds()
+        if not self._stamps and now - self._brought_at > STORAGE_REFUSED_SECONDS:
+            self._pause_seconds = STORAGE_RETRY_SECONDS
+        self._stamps[number], self._refused_at = stamp, now
         self._set_timer()
 
     def drop(self, number: int) -> None:
@@ -47,8 +57,13 @@ class SetAside:
 
     def _set_timer(self) -> None:
         if self._stamps and (self._timer is None or not self._timer.active()):
-            self._timer = self._clock.callLater(STORAGE_REFUSED_SECONDS, self._again)
+            self._timer = self._clock.callLater(self._pause_seconds, self._again)
 
     def _again(self) -> None:
+        if not self._stamps:
+            return
+        refusing = self._refused_at >= self._brought_at
+        self._pause_seconds = min(2 * self._pause_seconds, STORAGE_REFUSED_SECONDS) if refusing else STORAGE_RETRY_SECONDS
+        self._brought_at = self._clock.seconds()
         self._bring_again(list(islice(self._stamps, STORAGE_REFUSED_COUNT)))
         self._set_timer()

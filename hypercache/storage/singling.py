@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from hypercache.storage.records import MS_SHIFT, StoredRecord
 
 OWN_STORE: Final = "hypercache tier"
 """A store in the backend for what a storage node notes of itself; no client's store can have the name."""
+
+Write = Callable[[], Awaitable[object]]
 
 
 class Singling:
@@ -25,23 +28,29 @@ class Singling:
 
     async def set_floor(self, store: str, stamp: int) -> Exception | None:
         """Raise a store's floor; return why that was refused, None where it was not; raises as `write` does."""
+        return await self._refusal(partial(self._backend.set_floor, store, stamp))
+
+    async def _write(self, records: Sequence[StoredRecord], first: int) -> dict[int, Exception]:
+        write = partial(self._backend.write, records)
+        if len(records) == 1:
+            error = await self._refusal(write)
+            return {} if error is None else {first: error}
+        if await self._attempt(write) is None:
+            return {}
+        half = len(records) // 2
+        return await self._write(records[:half], first) | await self._write(records[half:], first + half)
+
+    async def _refusal(self, write: Write) -> Exception | None:
+        """Return why a write fails between two probes that work: its first failure may be the last of an outage."""
+        return None if await self._attempt(write) is None else await self._attempt(write)
+
+    async def _attempt(self, write: Write) -> Exception | None:
         try:
-            await self._backend.set_floor(store, stamp)
+            await write()
         except Exception as error:  # noqa: BLE001 - a plug-in's, say
             await self._probe()
             return error
         return None
-
-    async def _write(self, records: Sequence[StoredRecord], first: int) -> dict[int, Exception]:
-        try:
-            await self._backend.write(records)
-        except Exception as error:  # noqa: BLE001 - a plug-in's, say
-            await self._probe()
-            if len(records) == 1:
-                return {first: error}
-            half = len(records) // 2
-            return await self._write(records[:half], first) | await self._write(records[half:], first + half)
-        return {}
 
     async def _probe(self) -> None:
         """Have the backend take a record that nobody can refuse but for reasons that concern all."""

@@ -272,6 +272,26 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     assert not node.queue.aside
 
 
+def test_a_write_that_fails_in_the_last_moment_of_an_outage_is_no_refusal(
+    start: Callable[..., Node], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    storage.backend.fault = BackendUnavailableError("loading the dataset")
+    write = storage.backend.write
+
+    def write_and_recover(records):
+        written = write(records)
+        storage.backend.fault = None
+        return written
+
+    monkeypatch.setattr(storage.backend, "write", write_and_recover)
+    node.put(b"k", b"v")
+    node.level()
+    assert values(storage) == {b"k": b"v"}
+    assert storage.intake.refused == 0
+
+
 def test_what_was_refused_is_there_after_the_node_has_died(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
