@@ -51,7 +51,7 @@ _NONE: Final = bytes(SLOTS)
 _ALL: Final = b"\1" * SLOTS
 
 
-class _AcknowledgedStamps:
+class _StorageNode:
     """What is known of one storage node."""
 
     __slots__ = ("asked_at", "filled", "known", "lacking", "link", "running", "since", "todo")
@@ -94,7 +94,7 @@ class Filling:
         self._clock = clock
         fails, works = "storage nodes cannot be compared with what is here", "storage nodes can be compared again"
         self._outage = Outage(_log, clock, fails, works)
-        self._nodes: dict[int, _AcknowledgedStamps] = {}
+        self._nodes: dict[int, _StorageNode] = {}
         # By store: the slots that this node served when it last looked; those of all stores.
         self._owned: dict[str, bytes] = {}
         self._served: frozenset[int] = frozenset()
@@ -182,7 +182,7 @@ class Filling:
         for node_id, since in members.items():
             node = self._nodes.get(node_id)
             if node is None:
-                node = self._nodes[node_id] = _AcknowledgedStamps(since)
+                node = self._nodes[node_id] = _StorageNode(since)
                 node.todo.update(slot for slot in self._served if not self._all_settled(slot))
             link = self._link_to(node_id)
             if link is not None and link.usable and not node.running:
@@ -191,7 +191,7 @@ class Filling:
 
     # Inside
 
-    def _over(self, result: Any, node: _AcknowledgedStamps) -> None:
+    def _over(self, result: Any, node: _StorageNode) -> None:
         node.running = False
         if not isinstance(result, Failure):
             self._outage.worked()
@@ -201,7 +201,7 @@ class Filling:
         else:
             _log.failure("a storage node could not be filled", result)
 
-    async def _level(self, node_id: int, node: _AcknowledgedStamps, link: PeerLink) -> None:
+    async def _level(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
         """Make one storage node level with what is here, as far as that is possible now."""
         if node.link is not link or self._clock.seconds() >= node.asked_at + STORAGE_COLLECT_SECONDS:
             filled = await self._asking.filled(link, node.since)
