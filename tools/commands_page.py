@@ -46,6 +46,7 @@ DIFFERENCES = {
     "dbsize": "counts the keys of all nodes",
     "flushall": "empties the stores on all nodes; ASYNC and SYNC are alike, and take no time",
     "flushdb": "empties the store on all nodes",
+    "geosearch": "sorts equally far places as they were found; with COUNT, Redis may have them in any order. So does GEORADIUS",
     "hlen": "does not count fields that have expired, as Redis does until it removes them",
     "keys": "finds those of all nodes",
     "latency|latest": "tells of commands and of keys that expire",

@@ -51,6 +51,9 @@ class Sent(msgspec.Struct, frozen=True):
 def _is_steady(args: list[bytes]) -> bool:
     if not args or args[0].lower() in LEFT_OUT | _DRAWING | _FRAMING or any(each.lower() in _RELATIVE for each in args[2:]):
         return False
+    # Redis sorts the first so many places by a quicksort: of equally far ones any may come first.
+    if args[0].lower().startswith(b"geo") and b"count" in map(bytes.lower, args):
+        return False
     # Values of a store of level raft may not become so long.
     if args[0].lower() in _LENGTHENING and any(each.isdigit() and int(each) > _OFFSET_MAX for each in args):
         return False
