@@ -849,9 +849,9 @@ cdef class Engine:
         cdef bint shed
         if table.dirty is None or table.alone:
             return False
-        before = table.tombstones.used_bytes
+        before = table.deleted.used_bytes
         if before * (TOMBSTONES_SHARE - 1) <= table.taken:
             return False
         shed = self.store.shed_tombstones()
-        self.core.memory.beside += <Py_ssize_t>table.tombstones.used_bytes - before
+        self.core.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
         return shed

@@ -50,7 +50,33 @@ cdef int evict(Table table) except -1:
         worst[place] = each[0]
     for at in range(chosen):
         remove_found(table, &worst[at])
+    fetch_next_sample(table, count)
     return chosen
+
+
+cdef void fetch_next_sample(Table table, int count) noexcept:
+    """Have about so many records be fetched from where the last sample ended, as far as they lie in small slots of one group."""
+    cdef Node* group
+    cdef Node* leaf
+    cdef uint64_t* entries
+    cdef uint32_t at
+    cdef int which
+    if table.hand.length != SLOT_DEPTH or table.root.at == NULL or table.policy & VOLATILE:
+        return
+    group = below(&table.root, table.hand.digits[0])
+    if group.at == NULL:
+        return
+    for which in range(table.hand.digits[1], fanout(1)):
+        leaf = below(group, which)
+        if count <= 0 or leaf.size > SAMPLED_MAX_COUNT // 2:
+            return
+        entries = <uint64_t*>leaf.at
+        for at in range(leaf.size):
+            # Without a branch, as in `weigh_next`: for a free place the leaf is fetched again.
+            fetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
+        count -= leaf.count
+        if which + 2 * AHEAD_COUNT < fanout(1):
+            fetch((leaf + 2 * AHEAD_COUNT).at)
 
 
 cdef int weigh_next(Table table, Victim* found, int count) except -1:
@@ -134,10 +160,10 @@ cdef int remove_found(Table table, Victim* found) except -1:
     if not expired:
         table.dirty[key] = 0
     if not table.alone:
-        before = table.tombstones.used_bytes
-        table.tombstones.bury(found.slot, key, stamp)
+        before = table.deleted.used_bytes
+        table.deleted.bury(found.slot, key, stamp)
         if table.memory is not None:
-            table.memory.beside += <Py_ssize_t>table.tombstones.used_bytes - before
+            table.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
     return 0
 
 

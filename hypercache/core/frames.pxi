@@ -339,7 +339,7 @@ cdef class Filling:
 
     def __cinit__(self, store):
         self.table = store.table
-        self.buried = self.table.tombstones
+        self.buried = self.table.deleted
         self.buries = bool(self.buried.count or self.buried.floors)
         self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
 

@@ -110,8 +110,8 @@ cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, 
         return False
     engine.count_look(record)
     table.clock += 1
-    if table.put(key, value, deadline, stamp_from(table.clock, table.own)) and table.tombstones.count:
-        table.tombstones.discard(request.slot, key)
+    if table.put(key, value, deadline, stamp_from(table.clock, table.own)) and table.deleted_by_slot:
+        table.deleted.discard(request.slot, key)
     if table.dirty is not None:
         table.dirty[key] = 0
     return True

@@ -61,7 +61,10 @@ cdef class Table:
     # Behind what the last eviction has weighed: its leaf, and the place in it.
     cdef Position hand
     cdef uint32_t hand_place
-    cdef public object dirty, received, lapsed, owned, tombstones
+    cdef public object dirty, received, lapsed, owned
+    cdef object deleted
+    # Of those: asking Python for their count was a tenth of a write of a new key.
+    cdef dict deleted_by_slot
     cdef public bint alone, direct, guarded, logged, counts_uses
     # How many frozen copies are being read: meanwhile nothing changes in place.
     cdef public int copies
@@ -84,6 +87,14 @@ cdef class Table:
         free_below(&self.root, 0, -1, &used, NOTHING_LEFT, None)
         if self.memory is not None:
             self.memory.used -= self.taken
+
+    @property
+    def tombstones(self):
+        return self.deleted
+
+    @tombstones.setter
+    def tombstones(self, tombstones):
+        self.deleted, self.deleted_by_slot = tombstones, tombstones.by_slot
 
     # Time and stamps
 
@@ -775,8 +786,8 @@ cdef class Table:
         return self.note_set(key, slot, self.write(key.at, key.size, value.at, value.size, kind, deadline, self.clock, self.own, slot, hashed))
 
     cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
-        if new and self.tombstones.count:
-            self.tombstones.discard(slot, text_of(key))
+        if new and self.deleted_by_slot:
+            self.deleted.discard(slot, text_of(key))
         if self.dirty is not None:
             self.dirty[text_of(key)] = 0
         return 0

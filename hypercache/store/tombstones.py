@@ -45,7 +45,7 @@ class Tombstones:
         "_levels",
         "_near",
         "_recent",
-        "_slots",
+        "by_slot",
         "count",
         "evicted",
         "floors",
@@ -70,7 +70,7 @@ class Tombstones:
         self._near = limit - limit // _NEAR_SHARE
         # By slot, the stamp up to which all its replicas hold everything.
         self._levels: dict[int, int] = {}
-        self._slots: dict[int, dict[bytes, int]] = {}
+        self.by_slot: dict[int, dict[bytes, int]] = {}  # never replaced: the compiled table looks whether it is empty
         # (key, stamp) in the order of burial, oldest first: all of `_aged`, then `_recent`. An entry whose stamp is no longer its
         # key's is stale. A sweep moves what is not from the one to the other, so that keys that are deleted again and again
         # fill no memory and push out no others.
@@ -79,15 +79,15 @@ class Tombstones:
 
     def get(self, slot: int, key: bytes) -> int:
         """Return the stamp under which a key of a slot was deleted, 0 where it was not."""
-        return self._slots.get(slot, _NOTHING).get(key, 0)
+        return self.by_slot.get(slot, _NOTHING).get(key, 0)
 
     def of_slot(self, slot: int) -> dict[bytes, int]:
         """Return the deleted keys of a slot and their stamps; not to be changed."""
-        return self._slots.get(slot, _NOTHING)
+        return self.by_slot.get(slot, _NOTHING)
 
     def slots(self) -> list[int]:
         """Return the slots of which keys were deleted."""
-        return list(self._slots)
+        return list(self.by_slot)
 
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         """Remember that ``key`` was deleted, or evicted, under ``stamp``; an older tombstone of the key is replaced."""
@@ -97,9 +97,9 @@ class Tombstones:
                 self.used_bytes += _EVICTED_BYTES
         elif self.evicted:
             self._not_evicted(key)
-        buried = self._slots.get(slot)
+        buried = self.by_slot.get(slot)
         if buried is None:
-            buried = self._slots[slot] = {}
+            buried = self.by_slot[slot] = {}
             before = -COLLECTED_BYTES
         else:
             before = buried.__sizeof__()
@@ -122,7 +122,7 @@ class Tombstones:
 
     def discard(self, slot: int, key: bytes) -> None:
         """Forget ``key``: it was written again."""
-        if key in self._slots.get(slot, _NOTHING):
+        if key in self.by_slot.get(slot, _NOTHING):
             self._forget(slot, key)
 
     def collect(self, until: int, out_of_time: Callable[[], bool]) -> None:
@@ -132,7 +132,7 @@ class Tombstones:
             if not order:
                 return
             key, stamp = order[0]
-            if stamp > until and self._slots.get(slot_of(key), _NOTHING).get(key) == stamp:
+            if stamp > until and self.by_slot.get(slot_of(key), _NOTHING).get(key) == stamp:
                 break
             self._drop_oldest(until)
             if not step % _STEP_COUNT and out_of_time():
@@ -146,7 +146,7 @@ class Tombstones:
 
     def collect_slot(self, slot: int, stamp: int) -> None:
         """Forget the tombstones of a slot at or under ``stamp``: all its replicas have them."""
-        buried = self._slots.get(slot)
+        buried = self.by_slot.get(slot)
         if buried is None:
             return
         # Made anew, for a dictionary that shrinks keeps its table.
@@ -157,10 +157,10 @@ class Tombstones:
             for key in buried.keys() - kept.keys():
                 self._not_evicted(key)
         if kept:
-            self._slots[slot] = kept
+            self.by_slot[slot] = kept
             self.used_bytes += getsizeof(kept)
         else:
-            del self._slots[slot]
+            del self.by_slot[slot]
 
     def slot_level(self, slot: int, stamp: int) -> None:
         """Hear that all replicas of a slot hold everything up to ``stamp``."""
@@ -173,7 +173,7 @@ class Tombstones:
 
     def drop_slot(self, slot: int) -> None:
         """Forget everything of a slot: it is no longer held."""
-        buried = self._slots.pop(slot, None)
+        buried = self.by_slot.pop(slot, None)
         if buried is not None:
             self.count -= len(buried)
             self.used_bytes -= getsizeof(buried)
@@ -194,7 +194,7 @@ class Tombstones:
     def clear(self) -> None:
         """Forget everything: the store begins anew."""
         self.count = self.used_bytes = 0
-        for held in (self._levels, self.floors, self.evicted, self._slots, self._aged, self._recent):
+        for held in (self._levels, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
             held.clear()
 
     def drop_some(self, untold: Container[bytes] = (), *, evicted: bool = False) -> bool:
@@ -217,7 +217,7 @@ class Tombstones:
             key, stamp = order.popleft()
             self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
             slot = slot_of(key)
-            if self._slots.get(slot, _NOTHING).get(key) == stamp:
+            if self.by_slot.get(slot, _NOTHING).get(key) == stamp:
                 if stamp > until and not self._sink(slot, stamp):
                     self.lost += 1
                 self._forget(slot, key)
@@ -242,7 +242,7 @@ class Tombstones:
                 return
         key, stamp = entry = self._recent.popleft()
         slot = slot_of(key)
-        if self._slots.get(slot, _NOTHING).get(key) == stamp:
+        if self.by_slot.get(slot, _NOTHING).get(key) == stamp:
             if self.count <= self._near or not self._sink(slot, stamp):
                 self._aged.append(entry)
                 return
@@ -250,14 +250,14 @@ class Tombstones:
         self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
 
     def _forget(self, slot: int, key: bytes) -> None:
-        buried = self._slots[slot]
+        buried = self.by_slot[slot]
         del buried[key]
         if self.evicted:
             self._not_evicted(key)
         if not buried:
             # An emptied dictionary keeps its table.
             self.used_bytes -= getsizeof(buried)
-            del self._slots[slot]
+            del self.by_slot[slot]
         self.count -= 1
 
     def _not_evicted(self, key: bytes) -> None:
