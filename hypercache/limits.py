@@ -148,6 +148,11 @@ REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
 REPLICATION_RUN_BYTES: Final = 64 * KIB
+# A value so long is not sent back to the replica that forwarded it; to keep a shorter one costs more time than to send it.
+# For how long the primary refers to what the replica keeps, and how much that keeps for one link.
+KEPT_VALUE_MIN_BYTES: Final = 64 * KIB
+KEPT_COMMANDS_SECONDS: Final = 0.05
+KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
 # A change of a value that is at least so long may travel as the command that made it. How much a store remembers of such commands,
 # and of one key; of how many keys a feed remembers what its peer has, and how long those keys may be.
 AMENDED_VALUE_MIN_BYTES: Final = 8 * KIB

@@ -10,6 +10,7 @@ from twisted.internet.protocol import Protocol
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYTES, TRANSFER_PART_BYTES
 from hypercache.net.exchanges import Exchanges, Sink, sink_of
+from hypercache.net.kept_commands import KeptCommands
 from hypercache.net.lifecycle import LinkState
 from hypercache.net.streams import Stream, Streams
 from hypercache.net.transfers import Departures, transfer_seconds
@@ -44,6 +45,7 @@ class SendingLink(Protocol):
         exchanges: what was asked and is not answered.
         streams: bulk transfers.
         departures: the messages on their way that exceed a frame.
+        kept: long commands that both ends keep.
     """
 
     transport: Any
@@ -67,6 +69,7 @@ class SendingLink(Protocol):
             stir=self._stir,
         )
         self.departures = Departures(self)
+        self.kept = KeptCommands(self)
         # Who is paused while the peer does not read.
         self._producers: list[Any] = []
         self._sending = True

@@ -72,11 +72,13 @@ class PeerFeed:
     def follow(self, link: PeerLink) -> None:
         """Send over a link from now on."""
         self.link = link
+        self.feed.framer.reference_to = link.kept.reference_to
         link.register_producer(self._producer)
 
     def leave(self) -> None:
         """Send over the link no more."""
         link, self.link = self.link, None
+        self.feed.framer.reference_to = None
         if link is not None:
             link.unregister_producer(self._producer)
         self._end_stream()

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.replication.apply import DONE
+from hypercache.replication.apply import DONE, RETRY_LATER
+from hypercache.replication.framing import SET_KEPT
+from hypercache.replication.records import set_message
 from hypercache.replication.runs import PROMPT
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
@@ -67,6 +69,11 @@ class ReplicateHandler:
 
     def handle(self, context: PeerContext, message: ReplicateData) -> ReplicateResponse | None:
         """Apply the change and say what became of it; None where a RecordsTaken will."""
+        if message.operation == SET_KEPT:
+            value = context.link.kept.value_at(message.value)
+            if value is None:
+                return RETRY_LATER
+            message = set_message(message.store, message.key, value, message.ttl)
         if context.stream is not None and self._synced is not None:
             self._synced(len(message.key) + len(message.value))
         answer = self._apply(message, context.extension, context.now_ms, member=context.link.member)

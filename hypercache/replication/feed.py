@@ -29,7 +29,7 @@ from hypercache.limits import (
 )
 from hypercache.replication.acknowledged import AcknowledgedStamps
 from hypercache.replication.base_copy import BaseCopy
-from hypercache.replication.framing import AMEND, FLUSH_COMMAND, Framed, Framer, RecordLike, SourceStore, records_request
+from hypercache.replication.framing import AMEND, FLUSH_COMMAND, SET_KEPT, Framed, Framer, RecordLike, SourceStore, records_request
 from hypercache.replication.outbox import COPIED, Alike, Change, Outbox
 from hypercache.replication.owed import Owed
 from hypercache.replication.records import SETS
@@ -416,8 +416,8 @@ class Feed:
             sent.owed.answered(taken=False)
             if sent.owed in self._owed:
                 self._owed.remove(sent.owed)
-        elif sent.operation in (_EXPIRE, AMEND):
-            # Most likely the peer does not hold the record that the change follows: it gets the whole.
+        elif sent.operation in (_EXPIRE, AMEND, SET_KEPT):
+            # Most likely the peer does not hold what the message refers to: it gets the whole.
             self.changed(sent.store, {sent.key: Change(0, sent.change.stamp, sent.change.floor)})
         elif answer is None or _is_retryable(answer):
             self._put_off_sent(sent, now_ms)
@@ -502,11 +502,12 @@ class Feed:
         if framed is None:
             return
         self._send(store.name, key, framed, change, owed, frames)
-        if stands or (len(framed.payload) >= AMENDED_VALUE_MIN_BYTES and self.extended and owed is None):
+        is_kept = framed.operation == SET_KEPT
+        if stands or ((is_kept or len(framed.payload) >= AMENDED_VALUE_MIN_BYTES) and self.extended and owed is None):
             if framed.operation == _DELETE:
                 acknowledged.forget(store.name, key)
             else:
-                acknowledged.told(store.name, key, framed.stamp, whole=framed.operation in SETS)
+                acknowledged.told(store.name, key, framed.stamp, whole=is_kept or framed.operation in SETS)
 
     def _add_run(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload], most: int) -> int:
         """Tell of the next keys of one store, together where they were set and are short; return how many they are."""

@@ -14,7 +14,7 @@ from hypercache.wire.messages import ReplicateData
 from hypercache.wire.parts import Payload, Pieces
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hypercache.wire.extension import Trace
 
@@ -27,6 +27,7 @@ _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
+SET_KEPT: Final = int(Operation.SET_KEPT)
 AMEND: Final = -_APPLY
 """What `Framed.operation` says of an APPLY that changes one key."""
 
@@ -133,14 +134,16 @@ class Framer:
     Attributes:
         extended, max_frame: as given.
         oversized: records that no frame that the peer takes can hold; it is told to delete the key instead.
+        reference_to: returns what names a value that the peer has sent and keeps, else None; None while the peer is away.
     """
 
-    __slots__ = ("extended", "max_frame", "oversized")
+    __slots__ = ("extended", "max_frame", "oversized", "reference_to")
 
     def __init__(self, *, extended: bool, max_frame: int) -> None:
         self.extended = extended
         self.max_frame = max_frame
         self.oversized = 0
+        self.reference_to: Callable[[bytes], bytes | None] | None = None
 
     def floor(self, store: SourceStore, number: int) -> Framed:
         """Return the request that tells of a store's floor; an extended peer's alone."""
@@ -197,7 +200,11 @@ class Framer:
                 # Better that the peer has nothing than an old value.
                 self.oversized += 1
                 return self._deletion(store, key, Change(0, stamp, store.floor), number, stream, trace)
-            message = set_message(store.name, key, value, ttl)
+            reference = self.reference_to(value) if self.reference_to is not None and type(value) is bytes else None
+            if reference is None:
+                message = set_message(store.name, key, value, ttl)
+            else:
+                message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
         return self._framed(store, message, stamp, follows, number, stream, trace)
 
     def _deletion(

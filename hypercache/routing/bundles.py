@@ -13,7 +13,7 @@ from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
 from hypercache.routing.forwarding import Piece, refuse
-from hypercache.wire.messages import CommandReply
+from hypercache.wire.messages import Command, CommandReply
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -57,7 +57,10 @@ class Bundles:
 
         if link is not None and not forwarding.is_full(count, size):
             try:
-                link.ask_bundle(bundle, answered, timeout=self._timeout)
+                if bundle.writes and forwarding.keeps(bundle.session, count, size):
+                    link.kept.ask(Command(bundle.resp, 0, bundle.store, bundle.commands), answered, timeout=self._timeout)
+                else:
+                    link.ask_bundle(bundle, answered, timeout=self._timeout)
             except (MessageTooLargeError, BusyError, LinkLostError):
                 pass
             else:

@@ -38,6 +38,7 @@ _FULL_SHARE: Final = 4
 _READ_REPLICA: Final = int(CommandFlag.READ_REPLICA)
 _TRACKED: Final = int(CommandFlag.TRACKED)
 _TELLS_OWN: Final = int(CommandFlag.TELLS_OWN)
+_KEPT: Final = int(CommandFlag.KEPT)
 
 
 @implementer(IMessageHandler)
@@ -67,6 +68,8 @@ class CommandHandler:
         if store is None:
             # Of a store that was made just now this node may not have heard.
             return GenericError(ErrorCode.STALE_RING, 0, f"no such store: {message.store}")
+        if message.flags & _KEPT and context.extension is not None and context.extension.exchange is not None:
+            context.link.kept.received(context.extension.exchange, message.commands)
         if self.room.has(context.link):
             return self._serve(context, message, store)
         answer: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()

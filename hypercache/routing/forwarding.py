@@ -22,6 +22,7 @@ from hypercache.limits import (
     FORWARD_TIMEOUT_SECONDS,
     FORWARD_WAITS_MAX_COUNT,
     FORWARDS_MAX_COUNT,
+    KEPT_VALUE_MIN_BYTES,
 )
 from hypercache.net.retrying import RETRYABLE_CODES
 from hypercache.resp.calling import INTERNAL_ERROR
@@ -119,6 +120,7 @@ class Forwarding:
         retry: takes the pieces that may be tried again.
         timeout: how long one attempt may take, in seconds.
         tracer: makes the traces of what is sent on; None where nothing is traced.
+        has_copies: whether this node may be a replica of what it forwards.
 
     Attributes:
         sent, answered, retried, unknown: counters, of commands.
@@ -131,11 +133,13 @@ class Forwarding:
         *,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
+        has_copies: bool = False,
     ) -> None:
         self._link_to = link_to
         self._retry = retry
         self._timeout = timeout
         self._tracer = tracer
+        self._has_copies = has_copies
         self.waiting = 0
         self.waiting_bytes = 0
         # Of that, what messages have that are longer than several commands together may be.
@@ -187,7 +191,7 @@ class Forwarding:
                 flags |= CommandFlag.TELLS_OWN
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
-            link.ask(message, answered, timeout=self._timeout, extension=extension)
+            self._asking(link, session, count, size)(message, answered, timeout=self._timeout, extension=extension)
         except MessageTooLargeError as fault:
             refuse(pieces, f"ERR another node holds that key, and does not take so long a command: {fault}")
         except (BusyError, LinkLostError):
@@ -214,12 +218,20 @@ class Forwarding:
                 self.take(node, session, forwarded_batch.pieces(), answer)
 
         try:
-            link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
+            message = wire.Command(session.resp, 0, session.store.name, commands)
+            self._asking(link, session, count, size)(message, answered, timeout=self._timeout)
         except (MessageTooLargeError, BusyError, LinkLostError):
             self.send(node, session, forwarded_batch.pieces())
         else:
             self.count(count, size)
             self.sent += count
+
+    def keeps(self, session: Session, count: int, size: int) -> bool:
+        """Say whether commands are so long that their values are not to come back (`hypercache.net.kept_commands`)."""
+        return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == "async"
+
+    def _asking(self, link: PeerLink, session: Session, count: int, size: int) -> Callable[..., object]:
+        return link.kept.ask if self.keeps(session, count, size) else link.ask
 
     def way_to(self, node: int) -> PeerLink | None:
         """Return the link to a member that commands may be sent to; None where there is none."""

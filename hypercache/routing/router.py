@@ -114,7 +114,7 @@ class Router:
         self._redirect_from = 0.0
         self._client_address = client_address
         self._timeout = timeout
-        self.forwarding = Forwarding(link_to, self._put_off, timeout=timeout, tracer=tracer)
+        self.forwarding = Forwarding(link_to, self._put_off, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
         self.post = Bundles(self.forwarding, clock, timeout).post
         self.everywhere = Everywhere(self, link_to, clock)
         self.ask_others = self.everywhere.ask_others

@@ -43,6 +43,7 @@ class Operation(IntEnum):
     BATCH = 5
     RECORDS = 6
     SET_TYPED = 7
+    SET_KEPT = 8
 
 
 class NodeType(IntEnum):
@@ -86,3 +87,5 @@ class CommandFlag(IntFlag):
     """The sender's clients are to hear when what is read changes: it is told once, by Invalidate."""
     TELLS_OWN = 1 << 2
     """Of what these commands write the sender tells its clients itself, since one of them wants to hear nothing of it."""
+    KEPT = 1 << 3
+    """The sender keeps them for a moment: a ReplicateData to it may refer to a value in them."""

@@ -65,6 +65,8 @@ class Wire:
         self.context: Any = Context()
         self.frames: list[Message] = []
         self.answered = 0
+        # Nothing is replicated here, so nothing need be kept.
+        self.kept = self
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
         """Send a request, as `hypercache.net.link.PeerLink.ask` does."""

@@ -1,0 +1,117 @@
+"""A long value that a replica forwards does not travel back to it, and the replica has it all the same."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from hypercache.limits import KEPT_VALUE_MIN_BYTES
+from hypercache.net import kept_commands
+from hypercache.slots import slot_of
+from hypercache.testing.cluster.wires import End
+from tests.testing.asked import Asked
+
+ASKED, PRIMARY, THIRD = 1, 2, 3
+VALUE = random.Random(1).randbytes(KEPT_VALUE_MIN_BYTES)
+
+
+class Counted(Asked):
+    """Three nodes, and how many bytes each has written to each."""
+
+    def __init__(self, monkeypatch):
+        super().__init__(3)
+        self.written = Counter()
+        write = End.write
+
+        def counting(end, data):
+            self.written[end.host.number, end.peer.number] += len(data)
+            write(end, data)
+
+        monkeypatch.setattr(End, "write", counting)
+        primaries = self.node(ASKED).sharing.ring.view.primaries
+        self.key = next(key for number in range(99) if primaries[slot_of(key := b"{%d}" % number)] == PRIMARY)
+
+    def node(self, number):
+        return self.world.hosts[number].node
+
+    def kept(self, at, peer):
+        return self.node(at).peering.link_to(peer).kept
+
+    def copies(self, key):
+        """Return what all nodes have of a key, which must be the same."""
+        records = [self.node(number).keyspace.by_name("default").record(key) for number in (ASKED, PRIMARY, THIRD)]
+        (copy,) = {(each.value, each.deadline, each.stamp) for each in records}
+        return copy
+
+    def values_sent(self, source, target):
+        return self.written[source, target] // len(VALUE)
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    return Counted(monkeypatch)
+
+
+@pytest.mark.parametrize(
+    "words", [b"SET key value", b"SET key value EX 100 GET", b"SETEX key 100 value", b"MSET other 1 key value"]
+)
+def test_the_value_travels_once_to_each_node(cluster, words):
+    named = {b"key": cluster.key, b"other": cluster.key + b"2", b"value": VALUE}
+    cluster.ask(ASKED, *(named.get(word, word) for word in words.split()))
+    value, deadline, _ = cluster.copies(cluster.key)
+    assert value == VALUE
+    assert bool(deadline) == (b"100" in words)
+    assert [cluster.values_sent(*way) for way in ((ASKED, PRIMARY), (PRIMARY, THIRD), (PRIMARY, ASKED))] == [1, 1, 0]
+
+
+def test_each_value_of_a_command_gets_to_its_key(cluster):
+    values = {cluster.key + b"a": VALUE, cluster.key + b"b": VALUE[::-1], cluster.key + b"c": VALUE}
+    cluster.ask(ASKED, b"MSET", *(each for pair in values.items() for each in pair))
+    assert {key: cluster.copies(key)[0] for key in values} == values
+    assert cluster.values_sent(PRIMARY, ASKED) == 0
+
+
+def test_a_small_change_behind_it_may_travel_as_its_command(cluster):
+    cluster.ask(ASKED, b"SET", cluster.key, VALUE)
+    feed = cluster.node(PRIMARY).sharing.replication.replicator.feeds[ASKED]
+    assert feed._acknowledged.of("default", cluster.key) == cluster.copies(cluster.key)[2]
+
+
+def test_another_value_of_the_same_hash_is_not_taken_for_it(cluster, monkeypatch):
+    monkeypatch.setattr(kept_commands, "xxh3_64_intdigest", lambda value: 7)
+    cluster.ask(ASKED, b"SET", cluster.key, b"!")
+    cluster.ask(ASKED, b"APPEND", cluster.key, VALUE)
+    assert cluster.copies(cluster.key)[0] == b"!" + VALUE
+
+
+def test_a_value_that_is_kept_no_longer_is_sent_whole_at_once(cluster):
+    kept = cluster.kept(ASKED, PRIMARY)
+    kept.value_at = lambda reference: None
+    cluster.begin(ASKED, b"SET", cluster.key, VALUE)
+    cluster.world.clock.advance(0.15)
+    assert cluster.copies(cluster.key)[0] == VALUE
+    assert cluster.values_sent(PRIMARY, ASKED) == 1
+
+
+def test_commands_whose_value_was_not_stored_are_let_go(cluster):
+    cluster.ask(ASKED, b"SET", cluster.key, VALUE, b"XX")
+    assert not cluster.kept(ASKED, PRIMARY)._sent
+    assert not cluster.kept(PRIMARY, ASKED)._received
+
+
+def test_beyond_the_bound_values_come_back(cluster, monkeypatch):
+    monkeypatch.setattr(kept_commands, "KEPT_COMMANDS_MAX_BYTES", 3 * len(VALUE))
+    values = {cluster.key + b"%d" % number: VALUE + b"%d" % number for number in range(4)}
+    clients = [cluster.client(ASKED) for _ in values]
+    for ask, (key, value) in zip(clients, values.items(), strict=True):
+        ask(b"SET", key, value)
+    cluster.world.clock.advance(1.0)
+    assert {key: cluster.copies(key)[0] for key in values} == values
+    assert cluster.values_sent(PRIMARY, ASKED) == 2
+
+
+@pytest.mark.parametrize("reference", [b"", bytes(12), b"\xff" * 12, bytes(13)])
+def test_what_names_nothing_is_no_value(cluster, reference):
+    assert cluster.kept(ASKED, PRIMARY).value_at(reference) is None
