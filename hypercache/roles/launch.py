@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
 from hypercache.roles.manager import ServiceManager
-from hypercache.roles.process import end_start, tune_garbage_collection
+from hypercache.roles.process import end_start, keep_free_memory, tune_garbage_collection
 from hypercache.roles.signals import take_signals
 
 if TYPE_CHECKING:
@@ -102,6 +102,7 @@ class Launch(Service):
         """Tell who waits for that."""
         self._is_over()
         tune_garbage_collection()
+        keep_free_memory()
         self._serves = True
         self._manager.ready()
         self._tell("")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _log = Logger()
+_FREE_MEMORY_BYTES: Final = 16 << 20
 _SCRIPT_LEVELS: Final = (LogLevel.debug, LogLevel.debug, LogLevel.info, LogLevel.warn)
 
 
@@ -41,6 +42,16 @@ def tune_garbage_collection() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
+
+
+def keep_free_memory() -> None:
+    """Have glibc's allocator keep up to 16 MiB that are free, in place of twice the longest piece so far.
+
+    A long value is copied several times on its way through a cluster. Where that memory goes back to the system each time, page
+    faults are a third of what a SET of a megabyte costs.
+    """
+    # Freeing a mapped piece raises both bounds (mallopt(3), M_MMAP_THRESHOLD); to set them would keep them from rising further.
+    bytes(_FREE_MEMORY_BYTES // 2)
 
 
 def make_time_steady(reactor: Any) -> None:

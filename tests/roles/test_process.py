@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import gc
+import platform
 import signal
+import subprocess
+import sys
 import time
 from typing import TYPE_CHECKING
 
@@ -61,3 +64,22 @@ def test_garbage_is_collected_again_once_everything_is_imported() -> None:
         assert not gc.isenabled()
         raise SystemExit
     assert gc.isenabled()
+
+
+FAULTS_OF_COPIES = """
+import resource, sys
+from hypercache.roles.process import keep_free_memory
+if sys.argv[1] == "keeps":
+    keep_free_memory()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(20):
+    copies = [b"v" * 1_000_000 for _ in range(6)]
+    del copies
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="it is about glibc's allocator")
+def test_copies_of_long_values_take_the_memory_of_those_before() -> None:
+    keeps, plain = (int(subprocess.check_output([sys.executable, "-c", FAULTS_OF_COPIES, how])) for how in ("keeps", "plain"))
+    assert 5 * keeps < plain
