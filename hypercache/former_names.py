@@ -22,7 +22,9 @@ _MOVED: Final = {
     "hypercache.loading": "hypercache.storage.loading",
     "hypercache.proxying": "hypercache.proxy",
     "hypercache.quorum": "hypercache.replicas.quorum",
+    "hypercache.quorum.tenures": "hypercache.replicas.quorum.epochs",
     "hypercache.raft_stores": "hypercache.consensus.stores",
+    "hypercache.replicas.quorum.tenures": "hypercache.replicas.quorum.epochs",
     "hypercache.tracing": "hypercache.net.tracing",
     "hypercache.wire.checksum": "hypercache.core.checksum",
 }

@@ -238,23 +238,23 @@ QUORUM_HELD_SECONDS: Final = 2.0
 QUORUM_EXPIRE_COUNT: Final = 256
 # What anti-entropy does at once, in records that are written or sent (four that are looked at count as one); how long it rests
 # then.
-LEVEL_SLICE_COUNT: Final = 256
-LEVEL_REST_MIN_SECONDS: Final = 0.0005
-LEVEL_REST_MAX_SECONDS: Final = 0.01
+ANTI_ENTROPY_SLICE_COUNT: Final = 256
+ANTI_ENTROPY_REST_MIN_SECONDS: Final = 0.0005
+ANTI_ENTROPY_REST_MAX_SECONDS: Final = 0.01
 # Digests in one request, of about so many records; pulls of one peer at once, and that it may have served; slots in one pull, so
 # many that it brings about so many records; what one answer may want. A message of records always fits into a small frame.
-LEVEL_DIGESTS_COUNT: Final = 128
-LEVEL_DIGESTS_RECORDS_COUNT: Final = 2048
-LEVEL_PULLS_COUNT: Final = 8
-LEVEL_SERVED_MAX_COUNT: Final = 64
-LEVEL_SLOTS_FIRST_COUNT: Final = 8
-LEVEL_SLOTS_COUNT: Final = 64
-LEVEL_PULL_RECORDS_COUNT: Final = 512
-LEVEL_MESSAGE_BYTES: Final = 48 * KIB
-LEVEL_WANTED_MAX_COUNT: Final = 65_536
-LEVEL_DIFFERING_MAX_COUNT: Final = 256
-LEVEL_RETRY_FIRST_SECONDS: Final = 0.2
-LEVEL_RETRY_MAX_SECONDS: Final = 5.0
+ANTI_ENTROPY_DIGESTS_COUNT: Final = 128
+ANTI_ENTROPY_DIGESTS_RECORDS_COUNT: Final = 2048
+ANTI_ENTROPY_PULLS_COUNT: Final = 8
+ANTI_ENTROPY_SERVED_MAX_COUNT: Final = 64
+ANTI_ENTROPY_SLOTS_FIRST_COUNT: Final = 8
+ANTI_ENTROPY_SLOTS_COUNT: Final = 64
+ANTI_ENTROPY_PULL_RECORDS_COUNT: Final = 512
+ANTI_ENTROPY_MESSAGE_BYTES: Final = 48 * KIB
+ANTI_ENTROPY_WANTED_MAX_COUNT: Final = 65_536
+ANTI_ENTROPY_DIFFERING_MAX_COUNT: Final = 256
+ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
+ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
 HANDOVER_RETRY_SECONDS: Final = 0.02
 HANDOVER_MAX_SECONDS: Final = 3.0
 # How often there is a look at whether something is due, and how long it rests between two parts of what is.
@@ -268,7 +268,7 @@ JOINT_DIGESTS_MAX_COUNT: Final = 256
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_DOUBTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8
-# A deletion is remembered at least so long after all replicas were seen level.
+# A deletion is remembered at least so long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
 
 # Stores

@@ -83,7 +83,7 @@ class ControlPlane:
         # records that were sent for them, their bytes; None where it does not know yet.
         self.plan_figures: Callable[[int], PlanFigures | None] = nothing_gained
         # Returns whether this start of the node holds all that the active ring gives it.
-        self.is_level: Callable[[], bool] = holds_nothing
+        self.is_in_sync: Callable[[], bool] = holds_nothing
         self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node may serve what others could serve
         self._stepping_back: Deferred[bool] | None = None
         self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns how many slots each node holds by the active ring
@@ -216,7 +216,7 @@ class ControlPlane:
             interval=settings.cluster.heartbeat,
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
-        reconciler.is_level = lambda: self.is_level()
+        reconciler.is_in_sync = lambda: self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
         reconciler.suspects_changed = lambda suspects: self.suspects_changed(suspects)
         consensus.changed = self._changed
@@ -306,9 +306,9 @@ class ControlPlane:
 
     @property
     def vouches(self) -> bool:
-        """Whether the cluster knows of this start of the node that it is level, so that it may be a primary."""
+        """Whether the cluster knows of this start of the node that it is in sync, so that it may be a primary."""
         known = self.state.members.get(self._identity.node_id)
-        return known is not None and known.boot == self._identity.boot and known.is_level
+        return known is not None and known.boot == self._identity.boot and known.is_in_sync
 
     def step_back(self) -> Deferred[bool]:
         """Have others take over what this node serves, before it stops.
@@ -330,11 +330,11 @@ class ControlPlane:
 
     def _stepped_back(self) -> None:
         done, known = self._stepping_back, self.state.members.get(self._identity.node_id)
-        if done is not None and not done.called and (known is None or not known.is_level):
+        if done is not None and not done.called and (known is None or not known.is_in_sync):
             done.callback(True)
 
     def resign(self) -> Deferred[None]:
-        """Hand the leadership to the most level voter, if this node leads; fires when it does not any more, or after a while."""
+        """Hand the leadership to the most up-to-date voter, if this node leads; fires when it has, or after a while."""
         done: Deferred[None] = Deferred()
         consensus = self.consensus
         heir = 0

@@ -100,5 +100,5 @@ def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int
         is_self=member.node_id == own_id,
         vnodes=member.vnodes if member.may_vote else 0,
         slots=slots,
-        is_level=member.is_level,
+        is_in_sync=member.is_in_sync,
     )

@@ -83,7 +83,7 @@ class Reconciler:
         # How far nodes are with the plan that is under way.
         self.plans = PlanReports(group.raft.node_id, state, clock=clock, tell=tell, interval=interval)
         # Returns whether this start of the node holds all that the active ring gives it (consistency.md, rule 6).
-        self.is_level: Callable[[], bool] = holds_nothing
+        self.is_in_sync: Callable[[], bool] = holds_nothing
         # Returns whether the node may serve what others could serve: not where it is about to stop, or is cut off from them.
         self.is_fit: Callable[[], bool] = holds_nothing
         # Called with the suspects where they are not as they were.
@@ -219,7 +219,7 @@ class Reconciler:
     def _own_word(self, state: ControlState) -> UpdateMember | SetWeight | MemberLevel | None:
         """Return what this node alone can say of itself, where that is news: no greeting tells it.
 
-        That is where clients of Redis Cluster reach it, before it has slots; the weight in its settings; and that it is level.
+        That is where clients of Redis Cluster reach it, before it has slots; the weight in its settings; and that it is in sync.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -233,8 +233,8 @@ class Reconciler:
             return None
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
-            return MemberLevel(own.node_id, own.boot, level=False) if known.is_level and others else None
-        return MemberLevel(own.node_id, own.boot) if not known.is_level and self.is_level() else None
+            return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
+        return MemberLevel(own.node_id, own.boot) if not known.is_in_sync and self.is_in_sync() else None
 
     # What the leader does
 
@@ -333,7 +333,7 @@ def suspects_nobody(suspects: frozenset[int]) -> None:
 
 
 def holds_nothing() -> bool:
-    """Say that a node is level: it holds no data, and so lacks none."""
+    """Say that a node is in sync: it holds no data, and so lacks none."""
     return True
 
 
@@ -350,9 +350,7 @@ def _in_words(command: Command, state: ControlState) -> str:
     if isinstance(command, RemoveMember):
         return f"node {state.shown(command.node_id)} is no member any more"
     if isinstance(command, MemberLevel):
-        return (
-            f"node {state.shown(command.node_id)} {'is level' if command.level else 'is passed over'} in its start {command.boot}"
-        )
+        return f"node {state.shown(command.node_id)} {'is in sync' if command.level else 'steps down'} in its start {command.boot}"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its port for all"
         return f"clients of Redis Cluster reach node {state.shown(command.node_id)} at {where}"

@@ -81,8 +81,8 @@ def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
 
 
 def _ring(state: ControlState) -> tuple[object, ...]:
-    """Return what the places of slots, their primaries and their tenures depend on, and what else a HashRingUpdate shows."""
-    members = {node_id: (member.address, member.state, member.gone, member.is_level) for node_id, member in state.members.items()}
+    """Return what the places of slots, their primaries and their epochs depend on, and what else a HashRingUpdate shows."""
+    members = {node_id: (member.address, member.state, member.gone, member.is_in_sync) for node_id, member in state.members.items()}
     stores = [store for store in state.stores.values() if store.level is Level.QUORUM]
     quorum = {store.name: (store.created_index, store.accepted_index) for store in stores}
     # A start of a node ends what it was the primary of, though it is the primary again.

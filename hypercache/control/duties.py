@@ -30,7 +30,7 @@ class Policy(msgspec.Struct, frozen=True):
     voters: int = RAFT_VOTERS_MAX_COUNT  # how many voters there may be, at most 7
     # How long a voter may be down before another takes its place, and a node before others take its slots.
     out_after_seconds: float = RAFT_OUT_AFTER_SECONDS
-    level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower that lacks no more of what is committed is level
+    level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower that lacks no more of what is committed is in sync
 
 
 class GroupView(msgspec.Struct, frozen=True):
@@ -104,10 +104,10 @@ def _serves(view: GroupView, policy: Policy, member: Member) -> bool:
     """Whether a member can be held to be up: it is heard, and has the log where it should have it."""
     if member.node_id == view.node_id:
         return True
-    return member.node_id in view.heard and (not member.may_vote or _is_level(view, policy, member.node_id))
+    return member.node_id in view.heard and (not member.may_vote or _is_in_sync(view, policy, member.node_id))
 
 
-def _is_level(view: GroupView, policy: Policy, node_id: int) -> bool:
+def _is_in_sync(view: GroupView, policy: Policy, node_id: int) -> bool:
     if node_id == view.node_id:
         return True
     match = view.match.get(node_id, 0)
@@ -151,7 +151,9 @@ def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs
     present = [voter for voter in view.voters if voter in belongs]
     out = {voter for voter in present if view.down_seconds.get(voter, -1.0) >= policy.out_after_seconds}
     stay = _worthiest(state, view, (voter for voter in present if voter not in out))
-    ready = _worthiest(state, view, (each for each in view.learners if _lives(state, view, each) and _is_level(view, policy, each)))
+    ready = _worthiest(
+        state, view, (each for each in view.learners if _lives(state, view, each) and _is_in_sync(view, policy, each))
+    )
     limit = min(policy.voters, RAFT_VOTERS_MAX_COUNT)
     wanted = [*stay, *ready][: _odd(min(limit, len(stay) + len(ready)))]
     if out and _deaths_survived(state, view, wanted) <= _deaths_survived(state, view, present):

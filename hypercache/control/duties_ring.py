@@ -121,7 +121,7 @@ def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> E
         if not _is_ready(state, view, each.node_id):
             return None
         # It lacks nothing new; whether one of the ring lacks what it had is for itself to say (`MemberLevel`).
-        if state.in_ring(each.node_id) and not member.is_level:
+        if state.in_ring(each.node_id) and not member.is_in_sync:
             return None
         level.append((member.node_id, member.boot))
     return EndPlan(plan.index, done=True, level=tuple(level), view=ring_version)

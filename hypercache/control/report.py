@@ -110,7 +110,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "cluster_client_address": member.cluster_client_address,
         "boot": member.boot,
         "vnodes": member.vnodes,
-        "level": member.is_level,
+        "level": member.is_in_sync,
         "slots": status.slots.get(node_id),
         "match": status.commit if own and status.leader == node_id else status.match.get(node_id),
         "suspected_by": sorted(status.suspects.get(node_id, ())),

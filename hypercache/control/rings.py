@@ -26,7 +26,7 @@ def member_level(state: ControlState, command: MemberLevel) -> Effect:
     if known is None:
         return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
     if command.boot != known.boot or known.state is MemberState.REJOINING:
-        return refused(state, Code.STALE, f"node {known.node_id} has started again since its start {command.boot} was level")
+        return refused(state, Code.STALE, f"node {known.node_id} was in sync in its start {command.boot}, and has started again")
     if not command.level:
         passed_over = msgspec.structs.replace(known, level_boot=0)
         return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: passed_over}))
@@ -109,7 +109,7 @@ def _stranger(state: ControlState, target: Iterable[RingMember]) -> int:
 
 
 def _with_level(state: ControlState, level: Iterable[tuple[int, int]]) -> ControlState:
-    """Return the state with members level whose start is still the one that is named."""
+    """Return the state with members in sync whose start is still the one that is named."""
     members = dict(state.members)
     for node_id, boot in level:
         known = members.get(node_id)

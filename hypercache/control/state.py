@@ -21,7 +21,7 @@ class MemberState(StrEnum):
     """What the cluster holds of a member."""
 
     JOINING = "joining"
-    """It is a member, and not level yet."""
+    """It is a member, and not in sync yet."""
     UP = "up"
     """It serves."""
     DOWN = "down"
@@ -65,7 +65,7 @@ class Member(msgspec.Struct, frozen=True):
     reason: str = ""  # why it is in that state, for people
     vnodes: int = VNODES_COUNT  # its weight, in virtual nodes of the ring; 0 for one that is to hold nothing
     said_vnodes: int = 0  # the weight that its own settings gave it last; 0 before it said any
-    level_boot: int = 0  # the start of it whose data is known to be level; 0 for none
+    level_boot: int = 0  # the start of it whose data is known to be in sync; 0 for none
     gone: bool = False  # it leaves, and is dead: nobody waits for what it holds
     cluster_client_address: str = ""  # where clients of Redis Cluster reach it; empty for the same
 
@@ -80,14 +80,14 @@ class Member(msgspec.Struct, frozen=True):
         return self.state not in (MemberState.DOWN, MemberState.REJOINING) and not self.gone
 
     @property
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Whether its present start is known to hold all that it should (consistency.md, rule 6)."""
         return self.level_boot == self.boot != 0
 
     @property
     def may_be_primary(self) -> bool:
         """Whether a slot's primary may be here, though other replicas live; who leaves serves until a plan has moved its slots."""
-        return self.state in (MemberState.UP, MemberState.LEAVING) and self.lives and self.is_level
+        return self.state in (MemberState.UP, MemberState.LEAVING) and self.lives and self.is_in_sync
 
 
 class RingMember(msgspec.Struct, frozen=True, order=True):
@@ -127,7 +127,7 @@ class ControlState(msgspec.Struct, frozen=True):
     cluster_id: int = 0  # which cluster this is; 0 before it is founded
     version: int = 0  # grows with every change
     # Grows with every change of the ring, of the plan that is under way, of who is a member, where, and in which state, and of
-    # whose data is level: it numbers the views of slots (consistency.md, rule 2).
+    # whose data is in sync: it numbers the views of slots (consistency.md, rule 2).
     ring_version: int = 0
     members: Mapping[int, Member] = {}  # by id
     stores: Mapping[str, StoreDefinition] = {}  # by name

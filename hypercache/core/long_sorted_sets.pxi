@@ -104,7 +104,7 @@ cdef class LongSortedSet:
     def before_member(self, bytes member not None, *, bint with_it):
         """Return how many members come before a text, if they are in the order of their texts, as with the same score for all."""
         cdef Ranked ranked = self.ranked()
-        if is_level(&ranked):
+        if has_one_score(&ranked):
             return place_of_spot(
                 &self.ranks,
                 seek_score(&self.ranks, self.ranks.firsts[0].score, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), with_it),

@@ -73,7 +73,7 @@ cdef int64_t before_text(Argument* bound, Ranked* ranked, bint with_it) noexcept
     return place
 
 
-cdef inline bint is_level(Ranked* ranked) noexcept nogil:
+cdef inline bint has_one_score(Ranked* ranked) noexcept nogil:
     """Say whether all members have the same score."""
     cdef Order* order = ranked.order
     if order == NULL:
@@ -83,7 +83,7 @@ cdef inline bint is_level(Ranked* ranked) noexcept nogil:
 
 cdef bint by_member(Argument* lowest, Argument* highest, Ranked* ranked, Span* span) noexcept nogil:
     """Find a range of texts; False where that is for Python: it means something alone where all have the same score."""
-    if not is_text_bound(lowest) or not is_text_bound(highest) or not is_level(ranked):
+    if not is_text_bound(lowest) or not is_text_bound(highest) or not has_one_score(ranked):
         return False
     span.begin = before_text(lowest, ranked, lowest.at[0] == c"(")
     span.end = max(span.begin, before_text(highest, ranked, highest.at[0] == c"["))

@@ -69,7 +69,7 @@ class RingView:
         own = state.members.get(self.own_id)
         if own is not None and own.boot != self._boot:
             # What the members hold of this node is of an earlier start, whose records are gone. And this state may be an old one:
-            # whoever was down or not level then may have served since, and this node must not be taken for the only one left.
+            # whoever was down or not in sync then may have served since, and this node must not be taken for the only one left.
             live = {member.node_id for member in state.members.values() if member.extended and not member.gone}
             live.discard(self.own_id)
         syncing = there - live

@@ -145,7 +145,7 @@ class Batch:
         self._add(_APPLY, 0, store, b"", _BEGUN + _NUMBER.pack(created) + _END, stamp)
 
     def levels(self, store: bytes, levels: Mapping[int, int], stamp: int) -> None:
-        """Add how level slots are with their primaries; 0 where nothing is proved any more."""
+        """Add the synced epochs of slots with their primaries; 0 where nothing is proved any more."""
         packed = b"".join([_LEVEL.pack(slot, level) for slot, level in levels.items()])
         self._add(_APPLY, 0, store, b"", b"%s$%d\r\n%s\r\n" % (_LEVELS, len(packed), packed), stamp)
 
@@ -200,7 +200,7 @@ def is_correction(value: bytes) -> bool:
 
 
 def levels_in(value: bytes) -> dict[int, int] | None:
-    """Return how level slots are, where a record tells of that (`Batch.levels`)."""
+    """Return the synced epochs of slots, where a record tells of that (`Batch.levels`)."""
     if not value.startswith(_LEVELS):
         return None
     packed = value[value.index(_END, len(_LEVELS)) + len(_END) : -len(_END)]

@@ -49,12 +49,12 @@ class StoreLevels:
         self.waits = log is not None
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Return how level a store was by slot when this node stopped; nothing where not all is there that it acknowledged."""
+        """Return a store's synced epochs by slot as of this node's stop; nothing where not all is there that it acknowledged."""
         found = self._found.get(store)
         return found.slots if found is not None and found.created == created else {}
 
     def keep(self, store: str, levels: Levels) -> None:
-        """Keep how level a store is from now on."""
+        """Keep the synced epochs of a store from now on."""
         levels.changed = {}
         self._kept[store] = levels
 

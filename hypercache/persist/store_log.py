@@ -377,7 +377,7 @@ def _batches(
 ) -> Iterator[bytes]:
     """Yield the batches that tell what has changed; each record as it is when its batch is made.
 
-    That a slot is level comes behind the records, and that it is not before them: a part of all that claims nothing too much.
+    That a slot is in sync comes behind the records, and that it is not before them: a part of all that claims nothing too much.
     """
     for store, changed in levels.items():
         lost = {slot: 0 for slot, level in changed.items() if not level}

@@ -135,7 +135,9 @@ class StoreRecovery:
         self.segments: list[tuple[int, int]] = []  # number and size of each segment that counts, ascending
         self.next_number = 1
         self.complete = False  # whether all is here that earlier starts have acknowledged, for sure; known at the end
-        self.levels: dict[str, FoundLevels] = {}  # how level stores of level `quorum` are, by name; proved only where all is here
+        self.levels: dict[
+            str, FoundLevels
+        ] = {}  # the synced epochs of stores of level `quorum`, by name; proved only where all is here
         self.cut_bytes = 0  # how much was written at the end of the last segment and was never whole
 
     def steps(self) -> Iterator[None]:

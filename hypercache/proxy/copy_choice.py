@@ -125,7 +125,7 @@ class CopyChoice:
         self._turn = 0
 
     def choose(self, policy: str, primary: int, holders: Iterable[int], live: frozenset[int]) -> int:
-        """Return which node to read from, by the store's policy. ``live`` are the nodes that are level."""
+        """Return which node to read from, by the store's policy. ``live`` are the nodes that are in sync."""
         if policy == NEAREST:
             nodes = [node for node in holders if node in live and self._usable(node)]
             return self._speeds.fastest(nodes) if nodes else primary

@@ -1,7 +1,7 @@
-"""Members are made level: which slots differ is told by digests, and only what one of two lacks is sent.
+"""Members are synced: which slots differ is told by digests, and only what one of two lacks is sent.
 
 There is one mechanism for a new owner of slots, a member that returns, one whose hints were too many, and what a comparison in the
-background finds. It may be broken off at any time and begun again: what is level already is skipped.
+background finds. It may be broken off at any time and begun again: what is in sync already is skipped.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
-from hypercache.limits import LEVEL_SERVED_MAX_COUNT, LEVEL_SLICE_COUNT, REPAIR_RECORDS_COUNT
+from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replicas.replicator import QUORUM
 from hypercache.replicas.shipment import Shipment
 from hypercache.replicas.slices import Slices
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 class AntiEntropy:
-    """Makes members level with this node, and answers those that ask for it.
+    """Brings members in sync with this node, and answers those that ask for it.
 
     Args:
         rate: how many bytes a second may go to and fro for it; 0 for no limit.
@@ -76,7 +76,7 @@ class AntiEntropy:
 
     # Asking
 
-    def level(
+    def sync(
         self,
         node_id: int,
         slots: Collection[int],
@@ -90,7 +90,7 @@ class AntiEntropy:
         Args:
             node_id: the member.
             slots: of which slots.
-            done: called once, with the job, and whether they are level; they are not where the member went away.
+            done: called once, with the job, and whether they are in sync; they are not where the member went away.
             stores: of which stores; None for all that there may be.
             urgent: whether clients wait for it: it takes no heed of the rate, and asks again at once.
         """
@@ -128,11 +128,11 @@ class AntiEntropy:
         slots = self._shared(node_id)
         if slots:
             self._meeting.add(node_id)
-            self.level(node_id, slots, self._met)
+            self.sync(node_id, slots, self._met)
 
-    def _met(self, job: SyncJob, level: bool) -> None:
+    def _met(self, job: SyncJob, in_sync: bool) -> None:
         self._meeting.discard(job.node_id)
-        if level:
+        if in_sync:
             view = self.replicator.ring.view
             if self._missed.get(job.node_id) == (view.table, view.pending):
                 del self._missed[job.node_id]
@@ -214,7 +214,7 @@ class AntiEntropy:
 
         Args:
             request: what a member holds.
-            settled: a stamp up to which all holders were level; 0 where that is not said.
+            settled: a stamp up to which all holders were in sync; 0 where that is not said.
             view: the version of the ring that the member goes by.
         """
         if self._is_behind(view):
@@ -271,7 +271,7 @@ class AntiEntropy:
             if same and settled:
                 settle(store, slot, settled)
             differing.append(not same or slot in buried)
-            if looked >= LOOKED_AT * LEVEL_SLICE_COUNT:
+            if looked >= LOOKED_AT * ANTI_ENTROPY_SLICE_COUNT:
                 break
         if len(differing) < len(slots):
             self.slices.add(partial(self._compare_some, store, slots, settled, buried, differing, answer))
@@ -291,7 +291,7 @@ class AntiEntropy:
         if self._is_awaited(request.slots):
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
         served = self._served.get(node_id, 0)
-        if served >= LEVEL_SERVED_MAX_COUNT:
+        if served >= ANTI_ENTROPY_SERVED_MAX_COUNT:
             return SlotPullResponse(Status.RETRY_LATER, 0, 0, False, ())
         self.replicator.tell_floors(node_id)
         store = self._store(request.store)
@@ -350,12 +350,12 @@ def _none() -> int:
 
 
 def is_synced(store: Store) -> bool:
-    """Say whether a store is made level here: those of a log, and of level quorum, see to it themselves."""
+    """Say whether a store is synced here: those of a log, and of level quorum, see to it themselves."""
     return store.log is None and store.level != QUORUM
 
 
 def settle(store: Store, slot: int, stamp: int) -> None:
-    """Forget the deletions of a slot that are so old; all its holders were level up to that stamp."""
+    """Forget the deletions of a slot that are so old; all its holders were in sync up to that stamp."""
     if store.tombstones:
-        store.slot_level(slot, stamp)
+        store.slot_in_sync(slot, stamp)
         store.collect_slot(slot, stamp)

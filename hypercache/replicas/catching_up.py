@@ -1,8 +1,8 @@
-"""What this node must get level before it may speak for its slots: after a start, and for what a plan gives it.
+"""What this node must get in sync before it may speak for its slots: after a start, and for what a plan gives it.
 
-A node that returns takes writes, but is no primary until it is level (consistency.md, rule 6). What it lacks comes from the acting
-primary of each slot, by `hypercache.replicas.anti_entropy`. From then on it is told every change; so the slots of which it becomes
-the primary later pass to it without being compared again (`hypercache.replicas.handover`).
+A node that returns takes writes, but is no primary until it is in sync (consistency.md, rule 6). What it lacks comes from the
+acting primary of each slot, by `hypercache.replicas.anti_entropy`. From then on it is told every change; so the slots of which it
+becomes the primary later pass to it without being compared again (`hypercache.replicas.handover`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from twisted.logger import Logger
 
-from hypercache.limits import LEVEL_RETRY_FIRST_SECONDS
+from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.ring import NOBODY, moved_slots
 from hypercache.slots import flags_of, slots_in
 
@@ -48,14 +48,14 @@ class _Seen(NamedTuple):
 
 
 class CatchingUp:
-    """The slots of this node that are not level yet, and what is done about them.
+    """The slots of this node that are not in sync yet, and what is done about them.
 
     Attributes:
-        on_level: called when this node, which was not level since its start, is.
+        on_in_sync: called when this node, which was not in sync since its start, is.
     """
 
     def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any) -> None:
-        self.on_level: Callable[[], None] = _nobody
+        self.on_in_sync: Callable[[], None] = _nobody
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._clock = clock
@@ -70,8 +70,8 @@ class CatchingUp:
         # By source, the slots that are yet to be compared with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
         self._asked: dict[int, int] = {}
-        # By node, the slots that were level with it, of those compared since they came; `NOBODY` where there was no other replica.
-        self._level: dict[int, int] = {}
+        # By node, the slots that were in sync with it, of those compared since they came; `NOBODY` where there was no other.
+        self._in_sync: dict[int, int] = {}
         self._records_before = self._bytes_before = 0
         self._reported = False
         self._timer: Any = None
@@ -89,21 +89,23 @@ class CatchingUp:
             self._timer.cancel()
 
     @property
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Whether this start of the node holds all that the ring in force gives it."""
         return self._started and (not self._syncing or not any(slots & ~self._gained for slots in self._missing.values()))
 
+    is_level = is_in_sync  # as earlier releases called it
+
     @property
     def behind(self) -> int:
-        """How many slots are not level yet."""
+        """How many slots are not in sync yet."""
         return sum(map(int.bit_count, self._missing.values()))
 
     def level_with(self, node_id: int) -> int:
         """Return the slots of which this node got all that a member, their primary then, held; it is told every change since."""
-        return self._level.get(node_id, 0)
+        return self._in_sync.get(node_id, 0)
 
     def progress(self) -> tuple[int, int, int, int]:
-        """Return how far this node is with the slots that a plan gives it: level ones, all, the records and bytes so far."""
+        """Return how far this node is with the slots that a plan gives it: those in sync, all, the records and bytes so far."""
         anti_entropy = self._anti_entropy
         gained = self._gained
         return (
@@ -133,21 +135,21 @@ class CatchingUp:
         gained = kept & ~held | view.comes_to_own(length)
         lost, self._kept = self._kept & ~kept, kept
         self._forget_moved(before, seen, lost)
-        level = self._level
+        in_sync = self._in_sync
         if syncing and not self._syncing:
-            for node_id in level:
-                level[node_id] &= gained
+            for node_id in in_sync:
+                in_sync[node_id] &= gained
             self._reported = False
         if gained != self._gained:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
         self._gained = gained
         self._syncing = syncing
         missing = gained | held if syncing else gained
-        for slots in level.values():
+        for slots in in_sync.values():
             missing &= ~slots
         self._missing = self._by_source(view, missing)
         # No other replica lives: nobody has more.
-        level[NOBODY] = level.get(NOBODY, 0) | self._missing.pop(NOBODY, 0)
+        in_sync[NOBODY] = in_sync.get(NOBODY, 0) | self._missing.pop(NOBODY, 0)
         self._ask()
 
     def _forget_moved(self, before: _Seen | None, now: _Seen, lost: int) -> None:
@@ -160,7 +162,7 @@ class CatchingUp:
         for source in self._asked:
             # A plan that is given up and begins anew finds the comparison of the one before under way.
             self._asked[source] &= ~(moved | lost)
-        for node_id, slots in self._level.items():
+        for node_id, slots in self._in_sync.items():
             # Of those that it speaks for yet, or again, it has no more.
             gone = slots & moved and slots & moved & ~now.view.served_by((node_id,))
             if gone and now.agreed is now.view:
@@ -168,7 +170,7 @@ class CatchingUp:
                 gone &= ~now.view.served_by((NOBODY, now.view.own_id))
             elif gone:
                 gone = flags_of(slot for slot in slots_in(gone) if self._source(slot) not in (NOBODY, node_id))
-            self._level[node_id] = slots & ~(gone | lost)
+            self._in_sync[node_id] = slots & ~(gone | lost)
 
     def _by_source(self, view: View, slots: int) -> dict[int, int]:
         """Sort slots by who has all of them."""
@@ -201,21 +203,21 @@ class CatchingUp:
             if source not in self._asked and self._anti_entropy.replicator.link_to(source) is not None:
                 some = list(islice(slots_in(slots), _SLOTS_AT_ONCE))
                 self._asked[source] = flags_of(some)
-                self._anti_entropy.level(source, some, self._told)
+                self._anti_entropy.sync(source, some, self._told)
         if self._missing:
             # A source that is away, or whose piece of work failed, is asked again.
-            self._timer = self._clock.callLater(LEVEL_RETRY_FIRST_SECONDS, self._ask)
+            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, self._ask)
         elif self._syncing and not self._reported:
             self._reported = True
             _log.info("this node holds all that the ring gives it")
-            self.on_level()
+            self.on_in_sync()
 
-    def _told(self, job: SyncJob, level: bool) -> None:
+    def _told(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
         asked = self._asked.pop(source, 0)
         missing = self._missing.get(source, 0)
-        if level and missing:
-            self._level[source] = self._level.get(source, 0) | missing & asked
+        if in_sync and missing:
+            self._in_sync[source] = self._in_sync.get(source, 0) | missing & asked
             self._missing[source] = missing & ~asked
             if not self._missing[source]:
                 del self._missing[source]

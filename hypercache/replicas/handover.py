@@ -131,14 +131,14 @@ class Handover:
         """Take what an old primary has of slots that were not compared before, some at a time."""
         slots = self._slots_of(source)[:_SLOTS_AT_ONCE]
         if slots and source not in self._jobs:
-            self._jobs[source] = self._anti_entropy.level(source, slots, self._compared, urgent=True)
+            self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, urgent=True)
 
-    def _compared(self, job: SyncJob, level: bool) -> None:
+    def _compared(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
         if self._jobs.get(source) is not job:
             return
         del self._jobs[source]
-        if not level:
+        if not in_sync:
             self._again(source)
             return
         count = self._settle(source, job.slots)

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import (
-    LEVEL_DIGESTS_COUNT,
-    LEVEL_DIGESTS_RECORDS_COUNT,
-    LEVEL_SLICE_COUNT,
+    ANTI_ENTROPY_DIGESTS_COUNT,
+    ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
+    ANTI_ENTROPY_SLICE_COUNT,
     REPAIR_DOUBT_SECONDS,
     REPAIR_DOUBTS_MAX_COUNT,
     REPAIR_JOINT_SLOTS_COUNT,
@@ -94,11 +94,11 @@ class Repair:
         self._planned_by: View | None = None  # the ring of this round
         # Questions that are not answered yet.
         self._open = 0
-        # Of this round: up to which stamp deletions are forgotten where all is level; by store and slot, which of the slot's
-        # targets must still be seen level, a bit each, once one was.
+        # Of this round: up to which stamp deletions are forgotten where all is in sync; by store and slot, which of the slot's
+        # targets must still be seen in sync, a bit each, once one was.
         self._stamps: dict[str, int] = {}
         self._unseen: dict[str, dict[int, int]] = {}
-        # By store and slot: the stamp up to which all were seen level, which the others are told.
+        # By store and slot: the stamp up to which all were seen in sync, which the others are told.
         self._settled: dict[str, dict[int, int]] = {}
         # (member, store, slot) that differed: when that was, the own digest then, how often.
         self._doubts: dict[tuple[int, str, int], tuple[float, int, int]] = {}
@@ -131,7 +131,7 @@ class Repair:
 
     def _ring_changed(self, old: View, new: View) -> None:
         self._planned.clear()
-        # Whoever holds a slot now must be seen level with all others.
+        # Whoever holds a slot now must be seen in sync with all others.
         if old.table is not new.table or old.pending is not new.pending or old.primaries is not new.primaries:
             self._unseen.clear()
             self._settled.clear()
@@ -220,7 +220,7 @@ class Repair:
     def _parts(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:
         """Split slots so that each part has few enough, and few enough records."""
         mean = store.count // SLOTS + 1
-        size = max(1, min(LEVEL_DIGESTS_COUNT, LEVEL_DIGESTS_RECORDS_COUNT // mean))
+        size = max(1, min(ANTI_ENTROPY_DIGESTS_COUNT, ANTI_ENTROPY_DIGESTS_RECORDS_COUNT // mean))
         return (slots[at : at + size] for at in range(0, len(slots), size))
 
     def _compare_jointly(self, members: Sequence[int], store: Store, slots: Sequence[int]) -> None:
@@ -243,7 +243,7 @@ class Repair:
             if unanswered:
                 return
             if len(same) == len(members) and self._planned_by is self._replicator.ring.view and not self._doubts:
-                self._all_level(store, slots)
+                self._all_in_sync(store, slots)
                 return
             for each in same:
                 self._are_same(each, store.name, slots)
@@ -268,7 +268,7 @@ class Repair:
         slots: Sequence[int],
         sink_for: Callable[[int], Callable[[int, Any], None]],
     ) -> None:
-        """Send members a question about slots, with the stamp up to which all holders of these were level."""
+        """Send members a question about slots, with the stamp up to which all holders of these were in sync."""
         told = self._settled.get(request.store, {})
         settled = min([told.get(slot, 0) for slot in slots]) if told else 0
         extension = Extension(stamp=settled, more=More(view=self._replicator.ring.view.version))
@@ -306,7 +306,7 @@ class Repair:
         if self._doubts:
             for slot in slots:
                 self._doubts.pop((node_id, name, slot), None)
-        self._seen_level(node_id, name, slots)
+        self._seen_in_sync(node_id, name, slots)
 
     def _is_to_mend(self, node_id: int, name: str, slot: int, digest: int, now: float) -> bool:
         """Say whether a slot that differs is not just being written."""
@@ -328,7 +328,7 @@ class Repair:
                 break
             slots = again.setdefault((node_id, name), [])
             slots.append(slot)
-            if len(slots) >= LEVEL_DIGESTS_COUNT:
+            if len(slots) >= ANTI_ENTROPY_DIGESTS_COUNT:
                 break
         for (node_id, name), slots in again.items():
             if self._replicator.link_to(node_id) is None:
@@ -337,13 +337,13 @@ class Repair:
             else:
                 self._compare((node_id,), name, slots)
 
-    def _mended(self, job: SyncJob, level: bool) -> None:
+    def _mended(self, job: SyncJob, in_sync: bool) -> None:
         self.mended += job.pulled
 
     # Deletions
 
-    def _seen_level(self, node_id: int, name: str, slots: Iterable[int]) -> None:
-        """Take note that a member is level in some slots; where all are, old deletions need not be remembered any more."""
+    def _seen_in_sync(self, node_id: int, name: str, slots: Iterable[int]) -> None:
+        """Take note that a member is in sync in some slots; where all are, old deletions need not be remembered any more."""
         store, unseen = self._keyspace.stores.get(name), self._unseen.get(name)
         if store is None or unseen is None:
             return
@@ -365,8 +365,8 @@ class Repair:
                 if remembers:
                     settle(store, slot, stamp)
 
-    def _all_level(self, store: Store, slots: Sequence[int]) -> None:
-        """Do as `_seen_level` for all members that hold some slots, at once."""
+    def _all_in_sync(self, store: Store, slots: Sequence[int]) -> None:
+        """Do as `_seen_in_sync` for all members that hold some slots, at once."""
         stamp = self._stamps[store.name]
         self._unseen[store.name].update(dict.fromkeys(slots, 0))
         self._settled[store.name].update(dict.fromkeys(slots, stamp))
@@ -384,10 +384,10 @@ class Repair:
         for node_id, given in by_primary.items():
             if node_id == NOBODY or self._replicator.link_to(node_id) is None or self._anti_entropy.is_syncing(node_id):
                 continue
-            self._anti_entropy.level(node_id, given, partial(self._handed_over, store), stores=[store.name])
+            self._anti_entropy.sync(node_id, given, partial(self._handed_over, store), stores=[store.name])
 
-    def _handed_over(self, store: Store, job: SyncJob, level: bool) -> None:
-        if level:
+    def _handed_over(self, store: Store, job: SyncJob, in_sync: bool) -> None:
+        if in_sync:
             self._anti_entropy.slices.add(partial(self._drop, store, job.node_id, deque(job.slots)))
 
     def _drop(self, store: Store, primary: int, slots: deque[int]) -> int:
@@ -395,7 +395,7 @@ class Repair:
         view = self._replicator.ring.view
         count = self._replicator.replicas_of(store)
         primaries = view.primaries_by(count)
-        for _ in range(min(len(slots), LEVEL_SLICE_COUNT)):
+        for _ in range(min(len(slots), ANTI_ENTROPY_SLICE_COUNT)):
             slot = slots.popleft()
             # The ring may have given it back meanwhile, and another node may speak for it.
             if not view.holds(slot, count) and primaries[slot] == primary:
@@ -403,7 +403,7 @@ class Repair:
                 self.dropped += 1
         if slots:
             self._anti_entropy.slices.add(partial(self._drop, store, primary, slots))
-        return LEVEL_SLICE_COUNT
+        return ANTI_ENTROPY_SLICE_COUNT
 
 
 def _nobody_away() -> int | None:

@@ -30,7 +30,7 @@ class ReplicateHandler:
     """Applies ReplicateData.
 
     Args:
-        synced: told the bytes of each record that came on a stream, to make this node level.
+        synced: told the bytes of each record that came on a stream, to bring this node in sync.
         joint: answers several requests at once; None where each is to have its own answer.
     """
 

@@ -1,4 +1,4 @@
-"""Replication put together: what has changed, who is told, and how members are made and kept level."""
+"""Replication put together: what has changed, who is told, and how members are brought and kept in sync."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ class Replication:
     Attributes:
         changes: tells what changes in the stores.
         replicator: tells the members.
-        anti_entropy: makes members level.
-        catching_up: what this node must get level itself.
+        anti_entropy: brings members in sync.
+        catching_up: what this node must get in sync itself.
         handover: the slots that it has yet to take over from who served them.
         repair: the comparison in the background.
     """
@@ -104,7 +104,7 @@ class Replication:
         feeds = [peer.feed for peer in peers]
         arbiters = [store.arbiter for store in self._keyspace.stores.values() if store.arbiter is not None]
         told: dict[str, str | int | float] = {
-            "hypercache_level_members": sum(peer.link is not None and peer.feed.is_level for peer in peers),
+            "hypercache_level_members": sum(peer.link is not None and peer.feed.is_in_sync for peer in peers),
             "hypercache_outbox_keys": sum(len(feed.outbox) for feed in feeds),
             "hypercache_hint_keys": sum(peer.feed.waiting for peer in peers if peer.link is None),
             "hypercache_full_copies": sum(feed.copies for feed in feeds),
@@ -125,7 +125,7 @@ class Replication:
             feed = peer.feed
             pulls = len(self.anti_entropy.jobs.get(peer.node_id, ()))
             told[f"hypercache_peer_{peer.node_id}"] = (
-                f"linked={int(peer.link is not None)},level={int(feed.is_level)},waiting={feed.waiting},"
+                f"linked={int(peer.link is not None)},level={int(feed.is_in_sync)},waiting={feed.waiting},"
                 f"unanswered={feed.unanswered},levelling={pulls},refused={feed.refused}"
             )
         return told

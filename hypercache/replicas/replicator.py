@@ -63,7 +63,7 @@ class RingReplicator(Sink):
     """Sends changes to the members that hold their slots; a base peer, which holds no slots, gets all of them.
 
     A member's feed is kept while it is away: what waits in it are the hints that it gets when it is back. Where that is too much,
-    or the member may have lost what it had, `meeting` has both made level.
+    or the member may have lost what it had, `meeting` has both synced.
 
     Args:
         make_feed: returns a new feed, told whether the peer is extended.
@@ -198,7 +198,7 @@ class RingReplicator(Sink):
         if not peer.feed.extended or peer.node_id not in self.ring.view.everyone():
             del self._peers[peer.node_id]
         self.parting(peer.node_id)
-        self._check_level()
+        self._check_in_sync()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Go on over another link to the same member: nothing was missed, and what was asked is answered over the old one."""
@@ -231,14 +231,14 @@ class RingReplicator(Sink):
 
     def flush(self) -> Deferred[None]:
         """Return a Deferred that fires when every linked member has everything."""
-        level: Deferred[None] = Deferred()
-        self._waiting.append(level)
+        in_sync: Deferred[None] = Deferred()
+        self._waiting.append(in_sync)
         self._changes.drain()
         for peer in self._peers.values():
             peer.feed.prompt()
         self.poke()
-        self._check_level()
-        return level
+        self._check_in_sync()
+        return in_sync
 
     # Anti-entropy
 
@@ -251,20 +251,20 @@ class RingReplicator(Sink):
         self.poke()
         return True
 
-    def relieve(self, node_id: int, store: str, count: int) -> None:
+    def evict_for(self, node_id: int, store: str, count: int) -> None:
         """Evict so many records of a store of what a member holds: it has no room for as many."""
         self.remote_eviction.want(node_id, store, count)
         self.poke()
 
-    def relieve_of(self, node_id: int, name: str, keys: Iterable[bytes]) -> None:
-        """Make a synced member room for some keys that it could not take, half at a time: it is tried again until all is level.
+    def evict_for_keys(self, node_id: int, name: str, keys: Iterable[bytes]) -> None:
+        """Make a synced member room for some keys that it could not take, half at a time: it is tried again until all is in sync.
 
         By then it has heard of what went before, which it may not have now. Of slots that are another's that node does the same.
         """
         owned = self._keyspace.stores[name].owned
         own = sum(owned is None or owned[slot_of(key)] for key in keys)
         if own:
-            self.relieve(node_id, name, (own + 1) // 2)
+            self.evict_for(node_id, name, (own + 1) // 2)
 
     def tell_floors(self, node_id: int) -> None:
         """Have a member hear of the floors that it has not taken yet."""
@@ -358,7 +358,7 @@ class RingReplicator(Sink):
             if feed.overflowed and feed.extended:
                 self.meeting(peer.node_id, True)
             if feed.is_idle:
-                if feed.holds is not None and feed.is_level:
+                if feed.holds is not None and feed.is_in_sync:
                     feed.holds = None
                 continue
             if peer.usable and peer.send(stores, now_ms):
@@ -374,7 +374,7 @@ class RingReplicator(Sink):
             self.poke()
         if retry_at_ms and (self._retry is None or not self._retry.active()):
             self._retry = self._clock.callLater(max(0.001, (retry_at_ms - now_ms) / 1000), self.poke)
-        self._check_level()
+        self._check_in_sync()
 
     # Inside
 
@@ -384,7 +384,7 @@ class RingReplicator(Sink):
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
         feed = self._make_feed(extended)
         if extended:
-            feed.full = partial(self.relieve, node_id)
+            feed.full = partial(self.evict_for, node_id)
         return PeerFeed(node_id, feed, self, poke=self.poke, settled=self._settled, now_ms=self._now_ms)
 
     def _settled(self, feed: Feed) -> None:
@@ -409,7 +409,7 @@ class RingReplicator(Sink):
                 continue
             if node_id not in held and peer.link is None:
                 del self._peers[node_id]
-            elif not peer.feed.is_level:
+            elif not peer.feed.is_in_sync:
                 peer.feed.holds = partial(self._is_to_hear, node_id)
         self.poke()
 
@@ -447,8 +447,8 @@ class RingReplicator(Sink):
         for store in self._keyspace.kept():
             store.observe(stamp)
 
-    def _check_level(self) -> None:
-        if self._waiting and all(peer.link is None or peer.feed.is_level for peer in self._peers.values()):
+    def _check_in_sync(self) -> None:
+        if self._waiting and all(peer.link is None or peer.feed.is_in_sync for peer in self._peers.values()):
             waiting, self._waiting = self._waiting, []
             for each in waiting:
                 each.callback(None)
@@ -489,7 +489,7 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> dict[Re
 
 
 def _no_meeting(node_id: int, known: bool) -> None:
-    """Nobody makes members level."""
+    """Nobody brings members in sync."""
 
 
 def _nobody(node_id: int) -> None:

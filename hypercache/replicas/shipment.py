@@ -6,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import LEVEL_MESSAGE_BYTES, LEVEL_SLICE_COUNT
+from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.bulk import pack
 from hypercache.replication.feed import is_full
 from hypercache.replication.owed import Owed
@@ -81,8 +81,8 @@ class Shipment:
         if link is None or store is None:
             self._finish(complete=False)
             return 0
-        longest = min(LEVEL_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        records, large, size = pack(store, self._keys, LEVEL_SLICE_COUNT, longest)
+        longest = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
+        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, longest)
         if large:
             self._owe(large)
         if records and not self._over:
@@ -108,7 +108,7 @@ class Shipment:
         else:
             if is_full(answer):
                 # There is none for what would follow, either.
-                self._anti_entropy.replicator.relieve_of(self._node_id, self._store, [*sent, *self._keys])
+                self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys])
             self._finish(complete=False)
 
     def _owe(self, keys: list[bytes]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from hypercache.limits import LEVEL_REST_MAX_SECONDS, LEVEL_REST_MIN_SECONDS, LEVEL_SLICE_COUNT
+from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,7 +73,7 @@ class Slices:
         patient = began >= self._rests_until and not self._pace.wait(began)
         done = 0
         try:
-            while done < LEVEL_SLICE_COUNT:
+            while done < ANTI_ENTROPY_SLICE_COUNT:
                 if self._urgent:
                     done += 1 + self._urgent.popleft()()
                 elif self._waiting and patient:
@@ -84,5 +84,5 @@ class Slices:
         finally:
             self._running = False
             now = self._clock.seconds()
-            self._rests_until = now + min(max(now - began + late, LEVEL_REST_MIN_SECONDS), LEVEL_REST_MAX_SECONDS)
+            self._rests_until = now + min(max(now - began + late, ANTI_ENTROPY_REST_MIN_SECONDS), ANTI_ENTROPY_REST_MAX_SECONDS)
             self._schedule()

@@ -33,7 +33,7 @@ class SyncHandler:
     def handle(self, context: PeerContext, message: Message) -> Any:
         """Answer a member."""
         if not context.member:
-            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are made level")
+            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are synced")
         return self._answer(context, message)
 
 

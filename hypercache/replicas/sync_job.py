@@ -1,4 +1,4 @@
-"""What is under way to make one member level: comparing digests, and pulling the slots that differ, a few at a time."""
+"""What is under way to bring one member in sync: comparing digests, and pulling the slots that differ, a few at a time."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
 from hypercache.limits import (
+    ANTI_ENTROPY_DIFFERING_MAX_COUNT,
+    ANTI_ENTROPY_DIGESTS_COUNT,
+    ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
+    ANTI_ENTROPY_PULL_RECORDS_COUNT,
+    ANTI_ENTROPY_PULLS_COUNT,
+    ANTI_ENTROPY_RETRY_FIRST_SECONDS,
+    ANTI_ENTROPY_RETRY_MAX_SECONDS,
+    ANTI_ENTROPY_SLOTS_COUNT,
+    ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
-    LEVEL_DIFFERING_MAX_COUNT,
-    LEVEL_DIGESTS_COUNT,
-    LEVEL_DIGESTS_RECORDS_COUNT,
-    LEVEL_PULL_RECORDS_COUNT,
-    LEVEL_PULLS_COUNT,
-    LEVEL_RETRY_FIRST_SECONDS,
-    LEVEL_RETRY_MAX_SECONDS,
-    LEVEL_SLOTS_COUNT,
-    LEVEL_SLOTS_FIRST_COUNT,
 )
 from hypercache.replicas.shipment import Shipment
 from hypercache.replication.differences import KNOWN_RECORD_BYTES, known_records
@@ -39,15 +39,15 @@ LOOKED_AT: Final = 4
 
 
 class SyncJob:
-    """Makes one member level with this node in some slots.
+    """Brings one member in sync with this node in some slots.
 
     Args:
-        done: called once, with this, and whether all is level.
+        done: called once, with this, and whether all is in sync.
 
     Attributes:
         node_id: as given.
         slots: those that are compared, ascending.
-        pulled: how many slots were found to differ, and are level now.
+        pulled: how many slots were found to differ, and are in sync now.
         over: it has ended.
     """
 
@@ -76,11 +76,11 @@ class SyncJob:
         self._asking = 0
         self._pulling = 0
         # How many slots one pull asks for.
-        self._at_once = LEVEL_SLOTS_FIRST_COUNT
+        self._at_once = ANTI_ENTROPY_SLOTS_FIRST_COUNT
         # How many records went to and fro; whether the next step waits for its turn.
         self._moved = 0
         self._queued = False
-        self._delay_first = HANDOVER_RETRY_SECONDS if urgent else LEVEL_RETRY_FIRST_SECONDS
+        self._delay_first = HANDOVER_RETRY_SECONDS if urgent else ANTI_ENTROPY_RETRY_FIRST_SECONDS
         self._delay = self._delay_first
         self._timer: Any = None
 
@@ -99,7 +99,7 @@ class SyncJob:
 
     def give_up(self) -> None:
         """End it: the member went away."""
-        self._finish(level=False)
+        self._finish(in_sync=False)
 
     # Inside
 
@@ -120,17 +120,17 @@ class SyncJob:
             return
         elif self._again or self._again_chunks:
             self._call_later(self._delay, self._retry)
-            self._delay = min(2 * self._delay, LEVEL_RETRY_MAX_SECONDS)
+            self._delay = min(2 * self._delay, ANTI_ENTROPY_RETRY_MAX_SECONDS)
         else:
-            self._finish(level=True)
+            self._finish(in_sync=True)
 
     @property
     def _may_compare(self) -> bool:
-        return bool(self._chunks) and self._asking < _ASKING_MAX and len(self._differing) < LEVEL_DIFFERING_MAX_COUNT
+        return bool(self._chunks) and self._asking < _ASKING_MAX and len(self._differing) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
 
     @property
     def _may_pull(self) -> bool:
-        return bool(self._differing) and self._pulling < LEVEL_PULLS_COUNT
+        return bool(self._differing) and self._pulling < ANTI_ENTROPY_PULLS_COUNT
 
     def _step(self) -> int:
         """Ask for one thing; return about how many records were looked at."""
@@ -141,7 +141,7 @@ class SyncJob:
             looked = self._ask_digests() if self._may_compare else self._ask_slots()
         except HyperCacheError:
             # Nothing can be asked over the link: it is about to be lost, or has too much to do.
-            self._finish(level=False)
+            self._finish(in_sync=False)
             return 0
         self._go_on()
         return looked // LOOKED_AT
@@ -157,14 +157,14 @@ class SyncJob:
         if self._timer is None or not self._timer.active():
             self._timer = self._anti_entropy.clock.callLater(seconds, function)
 
-    def _finish(self, *, level: bool) -> None:
+    def _finish(self, *, in_sync: bool) -> None:
         if self.over:
             return
         self.over = True
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._anti_entropy.forget(self)
-        self._done(self, level)
+        self._done(self, in_sync)
 
     def _ask(self, message: Message, sink: Callable[[int, Any], None]) -> None:
         """Send a request that says which ring this node goes by.
@@ -187,11 +187,11 @@ class SyncJob:
         store = self._anti_entropy.keyspace.stores.get(name)
         records = count = 0
         if store is not None:
-            while count < min(len(slots), LEVEL_DIGESTS_COUNT) and records < LEVEL_DIGESTS_RECORDS_COUNT:
+            while count < min(len(slots), ANTI_ENTROPY_DIGESTS_COUNT) and records < ANTI_ENTROPY_DIGESTS_RECORDS_COUNT:
                 records += store.count_in_slot(slots[count])
                 count += 1
         else:
-            count = LEVEL_DIGESTS_COUNT
+            count = ANTI_ENTROPY_DIGESTS_COUNT
         if slots[count:]:
             self._chunks.appendleft((name, slots[count:]))
         slots = slots[:count]
@@ -215,7 +215,7 @@ class SyncJob:
             else:
                 self._compare_with(name, answer.slots)
         elif isinstance(answer, LinkLostError):
-            self._finish(level=False)
+            self._finish(in_sync=False)
             return
         elif isinstance(answer, GenericError) and answer.error_code == ErrorCode.MESSAGE_TOO_LARGE and not slots:
             # No frame that the member sends can tell of all slots.
@@ -265,9 +265,9 @@ class SyncJob:
             return
         if not isinstance(answer, SlotPullResponse) or answer.status != Status.SUCCESS:
             if isinstance(answer, LinkLostError):
-                self._finish(level=False)
+                self._finish(in_sync=False)
                 return
-            self._slots_done(name, slots, level=False)
+            self._slots_done(name, slots, in_sync=False)
             return
         # What did not fit into the question is sent whole: the member knows of none of it.
         everything = answer.everything or not told
@@ -276,7 +276,7 @@ class SyncJob:
             wanted = None if everything else {each.key_hash for each in answer.wanted}
             self._anti_entropy.slices.add(partial(self._ship, name, slots, wanted), urgent=self._urgent)
         else:
-            self._slots_done(name, slots, level=True)
+            self._slots_done(name, slots, in_sync=True)
 
     def _ship(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
         """Send the member what it lacks of some slots: the keys with these hashes; None for all."""
@@ -288,19 +288,19 @@ class SyncJob:
         def sent(count: int, complete: bool) -> None:
             anti_entropy.records += count
             self._moved += count
-            self._slots_done(name, slots, level=complete)
+            self._slots_done(name, slots, in_sync=complete)
 
         if keys:
             Shipment(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
         else:
-            self._slots_done(name, slots, level=True)
+            self._slots_done(name, slots, in_sync=True)
         return len(keys) // LOOKED_AT
 
-    def _slots_done(self, name: str, slots: tuple[int, ...], *, level: bool) -> None:
+    def _slots_done(self, name: str, slots: tuple[int, ...], *, in_sync: bool) -> None:
         if self.over:
             return
         self._pulling -= 1
-        if level:
+        if in_sync:
             self.pulled += len(slots)
             self._delay = self._delay_first
             self._measure()
@@ -311,4 +311,4 @@ class SyncJob:
     def _measure(self) -> None:
         """Take more slots at once where they hold little, fewer where they hold much."""
         mean = max(1, self._moved // max(1, self.pulled))
-        self._at_once = max(1, min(LEVEL_SLOTS_COUNT, LEVEL_PULL_RECORDS_COUNT // mean))
+        self._at_once = max(1, min(ANTI_ENTROPY_SLOTS_COUNT, ANTI_ENTROPY_PULL_RECORDS_COUNT // mean))

@@ -67,22 +67,22 @@ class Written:
 
     def _look(self, store: Any, wanted: int, until: float, told: Sequence[_Told], done: Callable[[int], None]) -> None:
         there = [each for each in told if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)]
-        level = {each.peer.node_id for each in there if each.is_level()}
-        reached = self._among(store, level)
-        if reached >= wanted or len(level) == len(there) or self._clock.seconds() >= until:
+        in_sync = {each.peer.node_id for each in there if each.is_in_sync()}
+        reached = self._among(store, in_sync)
+        if reached >= wanted or len(in_sync) == len(there) or self._clock.seconds() >= until:
             done(reached)
         else:
             self._clock.callLater(_LOOK_SECONDS, self._look, store, wanted, until, told, done)
 
-    def _among(self, store: Any, level: set[int]) -> int:
+    def _among(self, store: Any, in_sync: set[int]) -> int:
         """Return how many other holders of each slot are among some nodes: of the slot that has the fewest."""
         view = self._replicator.ring.view
         most = self.most(store)
-        if level.issuperset(view.everyone()):
+        if in_sync.issuperset(view.everyone()):
             return most
         own, count = view.own_id, self._replicator.replicas_of(store)
         lists = [order[:count] for order in view.table.orders if own in order[:count]]
-        return min((sum(node in level for node in each) for each in lists), default=most)
+        return min((sum(node in in_sync for node in each) for each in lists), default=most)
 
 
 class _Told:
@@ -95,7 +95,7 @@ class _Told:
         self._asked: frozenset[int] | None = None
         self._setbacks = 0
 
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         feed = self.peer.feed
         if self._asked is None or self._setbacks != feed.setbacks:
             if feed.has_untold or feed.overflowed:

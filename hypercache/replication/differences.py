@@ -1,4 +1,4 @@
-"""How two holders of a slot become level: each tells what it holds as (hash of the key, stamp), and sends what the other lacks.
+"""How two holders of a slot become in sync: each tells what it holds as (hash of the key, stamp), and sends what the other lacks.
 
 Deleted keys count like others, by their tombstones: so an older copy of a key that was deleted goes, and does not come back.
 """
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import xxhash
 
-from hypercache.limits import LEVEL_WANTED_MAX_COUNT
+from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.stamps import halves, joined
 from hypercache.wire.messages import KnownRecord, WantedRecord
 
@@ -92,7 +92,7 @@ def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tup
 
     ``wanted`` has the hashes of the keys; the answer may have ``longest`` bytes.
     """
-    if len(wanted) > min(LEVEL_WANTED_MAX_COUNT, (longest - _ANSWER_BYTES) // _WANTED_RECORD_BYTES):
+    if len(wanted) > min(ANTI_ENTROPY_WANTED_MAX_COUNT, (longest - _ANSWER_BYTES) // _WANTED_RECORD_BYTES):
         return True, ()
     return False, tuple([WantedRecord(key_hash) for key_hash in wanted])
 

@@ -134,7 +134,7 @@ class Feed:
         self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
 
     @property
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Whether everything was sent and answered."""
         return not (self._window or self._has_changes or self.has_beside or self.retry_at_ms or self.overflowed)
 
@@ -222,7 +222,7 @@ class Feed:
 
     def prompt(self) -> None:
         """Have an extended peer answer at once what it was sent, and is sent next: it may put answers off for a moment."""
-        self._prompts = self.extended and not self.is_level
+        self._prompts = self.extended and not self.is_in_sync
 
     def traced(self, store: str, key: bytes, trace: Trace) -> None:
         """Have the next message of a changed key carry a trace."""

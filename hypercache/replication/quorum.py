@@ -19,7 +19,7 @@ class SlotQuorum:
     Attributes:
         active: the nodes that hold the slot; a majority of them must have a change.
         planned: those of the pending plan, once a majority of them must have it too; empty until then.
-        level: the nodes that are level with the primary's tenure: nobody else counts.
+        level: the nodes that are in sync with the primary's epoch: nobody else counts.
     """
 
     __slots__ = ("active", "level", "planned")
@@ -139,7 +139,7 @@ class PendingWrites:
         return [self._give_up(place) for place in sorted(places)]
 
     def recount(self, slot: int) -> list[object]:
-        """Look again at a slot whose quorum has changed: other lists, or one more node that is level. Return whose wait is over."""
+        """Look again at a slot whose quorum has changed: other lists, or one more node in sync. Return whose wait is over."""
         done: list[_Waiter] = []
         quorum = self._quorums.get(slot)
         if quorum is not None:

@@ -1,6 +1,6 @@
 """The primary's part in one slot, from taking over to serving (consistency.md, rules 1 to 4 and 12; docs/quorum.md).
 
-`Tenure` takes answers and times, and returns what is to be done as values; it touches no record itself.
+`Epoch` takes answers and times, and returns what is to be done as values; it touches no record itself.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Phase(IntEnum):
 
 
 SETTLED: Final = (Phase.SETTLING, Phase.SERVING)
-"""What a primary holds is its tenure's in these."""
+"""What a primary holds is its epoch's in these."""
 
 
 class Probe(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class Probe(msgspec.Struct, frozen=True):
 
     Attributes:
         node: the replica.
-        settled: whether what this node holds is the tenure's: who holds the same is level with it from then on.
+        settled: whether what this node holds is the epoch's: who holds the same is in sync with it from then on.
         attempt: to be given with the answer: one to an earlier question compares with what was held then.
     """
 
@@ -52,11 +52,11 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class Take(msgspec.Struct, frozen=True):
-    """Take what a replica holds of the slot; `Tenure.taken` follows when all of it is here.
+    """Take what a replica holds of the slot; `Epoch.taken` follows when all of it is here.
 
     Attributes:
         node: the replica.
-        level: what it holds must still be level with this tenure when it is read.
+        level: what it holds must still be in sync with this epoch when it is read.
         whole: what is held here is older than that and yields to it, whatever the stamps say: a key that is later here, or only
             here, is written anew as the replica has it. Else the later stamp of each key wins.
     """
@@ -67,9 +67,9 @@ class Take(msgspec.Struct, frozen=True):
 
 
 class Settle(msgspec.Struct, frozen=True):
-    """What this node holds is the tenure's now: mark it level in `SlotViews`.
+    """What this node holds is the epoch's now: mark it in sync in `SlotViews`.
 
-    `Tenure.heard` of this node follows, as of any other: at once, or, where a start must find what it holds, once that is durable.
+    `Epoch.heard` of this node follows, as of any other: at once, or, where a start must find what it holds, once that is durable.
     """
 
 
@@ -78,11 +78,11 @@ class Serve(msgspec.Struct, frozen=True):
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """The slot may not be served for now: under the new lists no majority is level."""
+    """The slot may not be served for now: under the new lists no majority is in sync."""
 
 
 class Confirm(msgspec.Struct, frozen=True):
-    """Say `Tenure.confirmed` once the node holds all that is held here now, at this moment; of this node, once that is durable.
+    """Say `Epoch.confirmed` once the node holds all that is held here now, at this moment; of this node, once that is durable.
 
     Equal digests say so, or a round of anti-entropy that begins after this; that nothing waits to be sent to the node does not: it
     may have been out of the lists for a while.
@@ -107,15 +107,15 @@ class _Answer(msgspec.Struct, frozen=True):
     equal: bool
 
 
-class Tenure:
+class Epoch:
     """One slot of which this node is the primary, or several that go through the same.
 
     Args:
-        acting: who acts for the slot; its tenure is this one.
-        level: what this node's own records are level with; 0 where they prove nothing.
+        acting: who acts for the slot; its epoch is this one.
+        level: what this node's own records are in sync with; 0 where they prove nothing.
         until: when no lease of a former primary can run any more (`leases.successor_wait`), seconds.
         now: the time, seconds.
-        former: the former primary and its tenure, where it can confirm that it has given up; None for nobody.
+        former: the former primary and its epoch, where it can confirm that it has given up; None for nobody.
         retry: after how long an unanswered question is asked again, seconds.
 
     Attributes:
@@ -151,7 +151,7 @@ class Tenure:
         self._attempt = 1
         self._answers: dict[int, _Answer] = {}
         self._takes: list[Take] = []
-        # Who holds all that was held here when a majority of the planned nodes became level.
+        # Who holds all that was held here when a majority of the planned nodes were first in sync.
         self._confirmed: set[int] = set()
 
     @property
@@ -167,7 +167,7 @@ class Tenure:
         count = sum(not answer.level for answer in self._answers.values()) + (not self._level)
         return count if 2 * (len(self.acting.active) - count) <= len(self.acting.active) else 0
 
-    def fork(self) -> Tenure:
+    def fork(self) -> Epoch:
         """Return another one that goes on from here by itself: for slots that hear something else than the others from now on."""
         other = copy(self)
         other.quorum = SlotQuorum(self.quorum.active, self.quorum.planned)
@@ -195,13 +195,13 @@ class Tenure:
         Args:
             node: the replica.
             attempt: the probe's.
-            level: the tenure that it is level with.
+            level: the epoch that it is in sync with.
             now: the time, seconds.
             equal: whether it holds the same as this node did when it asked.
         """
         self._now = now
         if self._former == (node, level):
-            # It serves no more, and had itself waited before it was level with its own tenure.
+            # It serves no more, and had itself waited before it was in sync with its own epoch.
             self._until = 0.0
             if self.phase is Phase.WAITING:
                 return self._settle()
@@ -220,14 +220,14 @@ class Tenure:
         return self._take_next()
 
     def heard(self, node: int, level: int) -> list[Effect]:
-        """Note how level a node says it is, with any answer; what it acknowledges counts while that is this tenure.
+        """Note the synced epoch that a node tells, with any answer; what it acknowledges counts while that is this epoch.
 
         `PendingWrites.recount` follows where `quorum.level` has changed.
         """
         quorum = self.quorum
         if self.phase not in SETTLED:
             return []
-        if level != self.acting.tenure:
+        if level != self.acting.epoch:
             # It has started anew and proves nothing.
             quorum.level.discard(node)
             self._confirmed.discard(node)
@@ -246,7 +246,7 @@ class Tenure:
 
     def changed(self, acting: Acting) -> list[Effect]:
         """Go on under other lists: a change was committed that leaves this primary, and this start of it, in place."""
-        assert acting.tenure == self.acting.tenure, "a new tenure is another object"
+        assert acting.epoch == self.acting.epoch, "a new epoch is another object"
         before, self.acting = self.acting, acting
         quorum = self.quorum
         quorum.active = acting.active
@@ -258,7 +258,7 @@ class Tenure:
         if self.phase < Phase.SETTLING:
             return self._begin_again()
         effects: list[Effect] = list(self._probes())
-        if self.phase is Phase.SERVING and not self._is_level:
+        if self.phase is Phase.SERVING and not self._is_in_sync:
             self.phase = Phase.SETTLING
             effects.append(Pause())
         return effects + self._progress()
@@ -279,7 +279,7 @@ class Tenure:
     # Inside
 
     @property
-    def _is_level(self) -> bool:
+    def _is_in_sync(self) -> bool:
         return is_majority(self.quorum.level, self.acting.active)
 
     def _probes(self) -> list[Probe]:
@@ -313,7 +313,7 @@ class Tenure:
             counted.add(self._me)
         if not is_majority(counted, self.acting.active):
             return []
-        # What was acknowledged under the latest tenure is with a majority that is level with it, and so is what was acknowledged
+        # What was acknowledged under the latest epoch is with a majority that is in sync with it, and so is what was acknowledged
         # before. Whatever the others hold beyond it was never acknowledged, or is overwritten: it must not win by its stamp.
         latest = max(answer.level for answer in (*answers.values(), _Answer(self._level, True)))
         sources = [node for node, answer in answers.items() if answer.level == latest and not answer.equal]
@@ -334,9 +334,9 @@ class Tenure:
         return [Settle(), *self._probes()]
 
     def _progress(self, node: int | None = None) -> list[Effect]:
-        """Serve once a majority is level; let the planned nodes count once a majority of them is, and confirm them."""
+        """Serve once a majority is in sync; let the planned nodes count once a majority of them is, and confirm them."""
         effects: list[Effect] = []
-        if self.phase is Phase.SETTLING and self._is_level:
+        if self.phase is Phase.SETTLING and self._is_in_sync:
             self.phase = Phase.SERVING
             effects.append(Serve())
         acting, quorum = self.acting, self.quorum
@@ -358,3 +358,7 @@ class Tenure:
             return []
         self.ready = self.acting.view
         return [Ready(self.ready)]
+
+
+Tenure = Epoch
+"""As earlier releases called it."""

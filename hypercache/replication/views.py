@@ -1,8 +1,8 @@
-"""Who acts for a slot, and how level a replica of it is (consistency.md, rules 2 and 3; docs/quorum.md).
+"""Who acts for a slot, and a replica's synced epoch, its `level` (consistency.md, rules 2 and 3; docs/quorum.md).
 
-A slot's *view* is a number that grows with every committed change of its lists or of its primary. Its *tenure* is the view with
-which its primary became that: it stays while a primary goes on under other lists. A replica is *level* with a tenure once it
-holds all that the tenure's primary began with, and nothing that this primary does not know of.
+A slot's *view* is a number that grows with every committed change of its lists or of its primary. Its *epoch* is the view with
+which its primary became that: it stays while a primary goes on under other lists. A replica is *in sync* with an epoch once it
+holds all that the epoch's primary began with, and nothing that this primary does not know of.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ class Acting(msgspec.Struct, frozen=True):
 
     Attributes:
         view: the version that last changed any of the following.
-        tenure: the version that last changed the primary, or brought a new start of it.
+        epoch: the version that last changed the primary, or brought a new start of it.
         primary: the node that serves the slot; 0 for nobody.
         active: the nodes that hold the slot.
         planned: the nodes that will hold it when the pending plan becomes active; empty without such a plan.
     """
 
     view: int
-    tenure: int
+    epoch: int
     primary: int
     active: tuple[int, ...]
     planned: tuple[int, ...] = ()
@@ -44,7 +44,7 @@ class Acting(msgspec.Struct, frozen=True):
 
 
 class SlotViews:
-    """How level this node, as a replica, is for each slot of a store.
+    """The synced epoch of this node, as a replica, for each slot of a store.
 
     A level outlasts a restart only together with all records that were acknowledged.
 
@@ -62,13 +62,13 @@ class SlotViews:
         self._levels = array("Q", bytes(8 * slots))
 
     def level(self, slot: int) -> int:
-        """Return the tenure that what is held is level with; 0 where it cannot be proved to hold all that was acknowledged."""
+        """Return the epoch that what is held is in sync with; 0 where it cannot be proved to hold all that was acknowledged."""
         return self._levels[slot]
 
-    def reach(self, slot: int, tenure: int) -> None:
-        """Note that the slot is level with a tenure: said by its primary, or being the primary that has synced."""
-        if tenure > self._levels[slot]:
-            self._become(slot, tenure)
+    def reach(self, slot: int, epoch: int) -> None:
+        """Note that the slot is in sync with an epoch: said by its primary, or being the primary that has synced."""
+        if epoch > self._levels[slot]:
+            self._become(slot, epoch)
 
     def discard(self, slot: int) -> None:
         """Note that nothing can be proved of the slot any more: its records were dropped, or it is no longer held here."""

@@ -134,7 +134,7 @@ class NamedStores(Protocol):
         """Have what is left of a store taken for all of it; ``done`` is called later, with the reply."""
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
-        """Bring this node level with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
+        """Bring this node in sync with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
 
     def all(self) -> Iterable[StoreFacts]:
         """Return what is defined, by name."""

@@ -48,4 +48,4 @@ class MemberFacts(msgspec.Struct, frozen=True):
     is_self: bool
     vnodes: int = 0  # its weight in the ring; 0 for one that is to hold nothing
     slots: int = 0  # how many slots it holds by the active ring
-    is_level: bool = False  # whether its present start is known to hold all that it should
+    is_in_sync: bool = False  # whether its present start is known to hold all that it should

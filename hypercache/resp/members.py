@@ -53,7 +53,7 @@ def list_(session: Session, args: list[bytes]) -> bytes:
                     "self": facts.is_self,
                     "vnodes": facts.vnodes,
                     "slots": facts.slots,
-                    "level": facts.is_level,
+                    "level": facts.is_in_sync,
                 },
             )
             for facts in _members(session).all()

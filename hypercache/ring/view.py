@@ -24,7 +24,7 @@ class View:
     """One state of the ring as a node acts on it. It is never changed; a change makes another one.
 
     The primary of a slot is the first node of its list that may be one; where none may, the first that is about to (consistency.md,
-    rule 6: a node that is not level serves where no other replica lives).
+    rule 6: a node that is not in sync serves where no other replica lives).
 
     Stores that have fewer replicas than the lists are long use the first ``count`` nodes of each list: `owned_by`, `primaries_by`,
     `targets` and `holders` take that count, and one beyond the length of the lists is the whole of them. What is as it was in
@@ -65,7 +65,7 @@ class View:
         self.table = table
         self.own_id = own_id
         self.live = frozenset(live)  # the nodes that may be primary
-        self.syncing = frozenset(syncing)  # those that are there, and not level yet
+        self.syncing = frozenset(syncing)  # those that are there, and not in sync yet
         self.pending = pending  # the table of the plan that is under way
         self.version = version  # the ring version of all that
         # Whether every node of the ring, and of the one to come, holds every slot.

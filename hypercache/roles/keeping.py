@@ -108,7 +108,7 @@ class LocalPersistence:
         # are read.
         self.complete = False
         self.stamp = 0  # the latest stamp that was found: what was kept is as old as that
-        self.levels = StoreLevels()  # how level stores of level `quorum` are
+        self.levels = StoreLevels()  # the synced epochs of stores of level `quorum`
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
         self._segments: StoreSegments | None = None

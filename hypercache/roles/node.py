@@ -158,7 +158,7 @@ class NodeService(Role):
         )
         control = agreement.control
         control.left = self._let_go
-        control.plan_figures, control.is_level = sharing.plan_figures, sharing.is_level
+        control.plan_figures, control.is_in_sync = sharing.plan_figures, sharing.is_in_sync
         control.is_fit = sharing.quorum.reaches_enough
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied

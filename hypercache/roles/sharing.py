@@ -219,7 +219,7 @@ class Sharing:
             self.ring.suspect(suspects)
 
     def tend(self, *, led: bool, level: bool) -> None:
-        """Check often whether this node may serve. ``led``: it knows a leader. ``level``: the cluster knows that it is level."""
+        """Check often whether this node may serve. ``led``: it knows a leader. ``level``: the cluster knows that it is in sync."""
         if self._identity.rival:
             self._give_way()
             return
@@ -256,9 +256,9 @@ class Sharing:
             return f"it answers CLUSTERDOWN: it knows of nobody who serves {missing} of the {SLOTS} slots"
         return ""
 
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Say whether this start of the node holds all that the ring gives it."""
-        return self.replication.catching_up.is_level and self.quorum.is_level()
+        return self.replication.catching_up.is_in_sync and self.quorum.is_in_sync()
 
     def slots_held(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

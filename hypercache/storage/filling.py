@@ -202,7 +202,7 @@ class Filling:
             _log.failure("a storage node could not be filled", result)
 
     async def _level(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
-        """Make one storage node level with what is here, as far as that is possible now."""
+        """Bring one storage node in sync with what is here, as far as that is possible now."""
         if node.link is not link or self._clock.seconds() >= node.asked_at + STORAGE_COLLECT_SECONDS:
             filled = await self._asking.filled(link, node.since)
             node.filled = bytearray(map(int, f"{filled:0{SLOTS}b}"[::-1]))

@@ -138,9 +138,9 @@ class Slotwise(Upkeep):
         if self._histories is not None:
             self._histories.settle(slot, stamp)
 
-    def slot_level(self, slot: int, stamp: int) -> None:
+    def slot_in_sync(self, slot: int, stamp: int) -> None:
         """Hear that all replicas of a slot hold everything up to ``stamp``: its oldest tombstones may become its floor."""
-        self._tombstones.slot_level(slot, stamp)
+        self._tombstones.slot_in_sync(slot, stamp)
 
     def slot_floor(self, slot: int) -> int:
         """Return the stamp at or under which a key of the slot that is not held here was deleted; 0 for none."""

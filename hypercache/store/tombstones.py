@@ -2,7 +2,7 @@
 
 A tombstone goes when all replicas of its slot have it (`collect_slot`), or with age. There is a bound, too. Near it, the oldest of
 a slot become its *floor*: a record at or under it for a key that is not held is one that was deleted. That is so only where all
-replicas hold everything up to that stamp, which `slot_level` tells. Tombstones of other slots stay until the bound itself is
+replicas hold everything up to that stamp, which `slot_in_sync` tells. Tombstones of other slots stay until the bound itself is
 reached; what is dropped there is counted as lost, for a copy that did not hear of it may bring its key back.
 """
 
@@ -162,7 +162,7 @@ class Tombstones:
         else:
             del self.by_slot[slot]
 
-    def slot_level(self, slot: int, stamp: int) -> None:
+    def slot_in_sync(self, slot: int, stamp: int) -> None:
         """Hear that all replicas of a slot hold everything up to ``stamp``."""
         level = self._levels.get(slot)
         if level is None:
@@ -223,7 +223,7 @@ class Tombstones:
                 self._forget(slot, key)
 
     def _sink(self, slot: int, stamp: int) -> bool:
-        """Raise the floor of a slot to ``stamp``, where all its replicas are level up to that; else return False."""
+        """Raise the floor of a slot to ``stamp``, where all its replicas are in sync up to that; else return False."""
         if stamp > self._levels.get(slot, 0):
             return False
         if not self.raises_floors:

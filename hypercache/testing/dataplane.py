@@ -177,7 +177,7 @@ def simulate_data(
     digest = trace.digest if trace else 0
     state = world.control.state
     return Outcome(
-        seed, load.answered, state.index, max(acting.tenure for acting in state.acting.values()), world.network.sent, digest
+        seed, load.answered, state.index, max(acting.epoch for acting in state.acting.values()), world.network.sent, digest
     )
 
 
@@ -222,7 +222,7 @@ def _is_well(world: World) -> bool:
             return False
         if len({world.nodes[node].digest(slot) for node in acting.nodes}) > 1:
             return False
-        if any(world.nodes[node].levels.level(slot) < acting.tenure for node in acting.nodes):
+        if any(world.nodes[node].levels.level(slot) < acting.epoch for node in acting.nodes):
             return False
     return True
 
@@ -239,7 +239,7 @@ def _should_be_well(world: World) -> bool:
 def _described(world: World) -> str:
     lines = [str(world.control.state)]
     for node in world.nodes.values():
-        phases = {slot: (tenure.phase.name, tenure.acting.tenure) for slot, tenure in node.tenures.items()}
+        phases = {slot: (epoch.phase.name, epoch.acting.epoch) for slot, epoch in node.epochs.items()}
         levels = {slot: node.levels.level(slot) for slot in world.control.state.acting}
         lines.append(f"node {node.id} boot {node.boot} applied {node.applied}: {phases}, level {levels}")
     return "\n".join(lines)

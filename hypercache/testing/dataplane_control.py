@@ -94,8 +94,8 @@ class Committed(msgspec.Struct, frozen=True):
     when_ms: int  # when it was committed, Unix milliseconds
 
     def __str__(self) -> str:
-        members = {node: (str(member.state), member.boot, member.is_level) for node, member in self.members.items()}
-        acting = {slot: (each.primary, each.active, each.planned, each.tenure) for slot, each in self.acting.items()}
+        members = {node: (str(member.state), member.boot, member.is_in_sync) for node, member in self.members.items()}
+        acting = {slot: (each.primary, each.active, each.planned, each.epoch) for slot, each in self.acting.items()}
         return f"entry {self.index}: {members}, slots {acting}, plan {self.plan}"
 
     @property
@@ -212,7 +212,7 @@ class Control:
                 self._commit(replace(member, boot=message.boot, state=MemberState.UP))
         elif isinstance(message, Synced):
             others = any(each.may_be_primary for each in self.state.members.values() if each is not member)
-            if member.boot == message.boot and member.is_level is not message.level and (message.level or others):
+            if member.boot == message.boot and member.is_in_sync is not message.level and (message.level or others):
                 self._commit(replace(member, level_boot=message.boot if message.level else 0))
         elif isinstance(message, ReadyFor):
             self._ready[node] = message
@@ -277,8 +277,8 @@ class Control:
             if place:
                 old, primary = before.acting.get(slot), view.primary(slot)
                 stays = old is not None and not anew and primary == old.primary and primary not in _restarted(before, changed)
-                tenure = old.tenure if stays and old is not None else index
-                acting[slot] = Acting(index, tenure, primary, table.lists[slot], pending.lists[slot] if pending else ())
+                epoch = old.epoch if stays and old is not None else index
+                acting[slot] = Acting(index, epoch, primary, table.lists[slot], pending.lists[slot] if pending else ())
         self.log.append(replace(committed, acting=acting))
         self._world.trace(f"committed {self.state}")
         for node in self._world.nodes:

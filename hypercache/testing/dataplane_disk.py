@@ -70,7 +70,7 @@ class DataDisk:
         return True
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Return how level a store was."""
+        """Return the synced epochs of a store."""
         return self._found.levels if self._found.made == created else {}
 
     def keep(self, store: str, levels: SlotViews) -> None:

@@ -111,7 +111,7 @@ class DataNemesis:
     def _victim(self) -> DataNode:
         """Return a node; more often than not one that serves."""
         nodes = list(self._world.nodes.values())
-        serving = [node for node in nodes if node.tenures]
+        serving = [node for node in nodes if node.epochs]
         return self._random.choice(serving if serving and self._random.random() < 0.6 else nodes)
 
     def _crash(self) -> None:
@@ -137,7 +137,7 @@ class DataNemesis:
         world = self._world
         for slot, acting in world.control.state.acting.items():
             for nodes in (acting.active, acting.planned):
-                well = [other for other in nodes if other != node.id and world.nodes[other].levels.level(slot) >= acting.tenure]
+                well = [other for other in nodes if other != node.id and world.nodes[other].levels.level(slot) >= acting.epoch]
                 if node.id in nodes and len(well) <= len(nodes) // 2:
                     return False
         return True

@@ -109,7 +109,7 @@ class DataLoad:
         # Who asks a node that sleeps is busy for long; not all should be.
         asleep = random.random() < _ASLEEP_CHANCE
         nodes = [node for node in self._world.nodes.values() if node.is_running or (asleep and node.alive)]
-        believers = [node for node in nodes if slot in node.tenures]
+        believers = [node for node in nodes if slot in node.epochs]
         if believers:
             self._begin(client, random.choice(believers), slot, KEYS[slot][random.randrange(scenario.keys)], call)
         else:

@@ -21,7 +21,7 @@ from hypercache.replicas.quorum.records import digest_of
 from hypercache.replicas.quorum.replica import LEVEL_PULL
 from hypercache.replicas.quorum.stores import QuorumStores
 from hypercache.replication.changes import Changes, Sink
-from hypercache.replication.takeover import Tenure
+from hypercache.replication.takeover import Epoch
 from hypercache.resp import built_in_commands
 from hypercache.store import Keyspace, Store, built_in_policies
 from hypercache.testing.clock import NodeClock
@@ -233,9 +233,9 @@ class DataNode(Sink):
         return self.quorum.stores[STORE].primary
 
     @property
-    def tenures(self) -> Mapping[int, Tenure]:
+    def epochs(self) -> Mapping[int, Epoch]:
         """How far it is with these slots."""
-        return self.primary.tenures if self.alive else {}
+        return self.primary.epochs if self.alive else {}
 
     def _owned(self, store: Store) -> bytearray | None:
         part = self.quorum.of(store)
@@ -273,7 +273,7 @@ class DataNode(Sink):
             control.send(Register(self.boot))
         elif not quorum.reaches_enough():
             control.send(Synced(self.boot, level=False))
-        elif not member.is_level and quorum.is_level():
+        elif not member.is_in_sync and quorum.is_in_sync():
             control.send(Synced(self.boot, level=True))
         plan = self._world.control.log[self.applied].plan
         if plan and not self.primary.unready(lost=False):

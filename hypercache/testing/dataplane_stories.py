@@ -145,8 +145,8 @@ class Stories:
             world.network.mend(pairs)
 
         def ready() -> bool:
-            tenure = world.nodes[old].tenures.get(slot)
-            return tenure is not None and bool(tenure.ready or tenure.quorum.planned)
+            epoch = world.nodes[old].epochs.get(slot)
+            return epoch is not None and bool(epoch.ready or epoch.quorum.planned)
 
         self._when(ready, 0.0, hide, end)
 
@@ -167,12 +167,12 @@ class Stories:
         node = world.nodes[first]
 
         def is_ready() -> bool:
-            tenure = node.tenures.get(slot)
-            return tenure is not None and bool(tenure.ready)
+            epoch = node.epochs.get(slot)
+            return epoch is not None and bool(epoch.ready)
 
         def serves_again() -> bool:
-            tenure = node.tenures.get(slot)
-            return node.is_running and tenure is not None and tenure.serves and not tenure.ready
+            epoch = node.epochs.get(slot)
+            return node.is_running and epoch is not None and epoch.serves and not epoch.ready
 
         def end() -> None:
             world.network.mend(pairs)

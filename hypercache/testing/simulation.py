@@ -249,7 +249,7 @@ def _settle(group: SimulatedGroup, load: CellLoad) -> None:
     nodes = [node for node in group.nodes.values() if node.alive and node.id in members]
     if not group.run_until(lambda: len({(node.applied, node.digest) for node in nodes}) == 1, _CALM_SECONDS):
         states = {node.id: (node.applied, node.digest) for node in nodes}
-        group.invariants.broken(f"the members do not level though everything was put right: {states}")
+        group.invariants.broken(f"the members do not converge though everything was put right: {states}")
 
 
 def _is_settled(leader: SimulatedNode | None) -> bool:

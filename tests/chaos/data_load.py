@@ -41,7 +41,7 @@ class Key:
         name: the key.
         begun: the number of the last write that was begun.
         acknowledged: that of the last one that was acknowledged.
-        floor: that of the oldest one that may be there yet: all replicas were level with it, or with a later one.
+        floor: that of the oldest one that may be there yet: all replicas were in sync with it, or with a later one.
         deletions: the numbers of those writes that were deletions.
         unsure: those of writes that were not acknowledged: each may take effect at any later time.
     """
@@ -208,7 +208,7 @@ class DataLoad:
         await eventually(lambda: self._latest_ok_start > began, seconds, "a write")
 
     def quiet(self, values: dict[bytes, bytes | None]) -> None:
-        """Take note that all replicas are level, and of what stands there: nothing older may be there any more."""
+        """Take note that all replicas are in sync, and of what stands there: nothing older may be there any more."""
         for client in self.clients:
             for key in client.numbered:
                 number = number_of(values[key.name])

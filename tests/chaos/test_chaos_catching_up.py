@@ -1,4 +1,4 @@
-"""Real nodes that have nothing, or that are far behind, get level by a snapshot under load, with bounded memory on both sides."""
+"""Real nodes that have nothing, or that are far behind, get in sync by a snapshot under load, with bounded memory on both sides."""
 
 from __future__ import annotations
 
@@ -120,11 +120,11 @@ async def level(cluster: ChaosCluster, node: ChaosNode, seconds: float) -> None:
     """Wait until a node has applied all that the leader has committed now."""
     commit = await committed(await cluster.leader())
 
-    async def is_level() -> bool:
+    async def is_in_sync() -> bool:
         report = await node.status()
         return report is not None and report["node"]["applied"] >= commit
 
-    await eventually(is_level, seconds, f"node {node.number} at entry {commit}", 0.1)
+    await eventually(is_in_sync, seconds, f"node {node.number} at entry {commit}", 0.1)
 
 
 async def holds(node: ChaosNode, count: int) -> None:

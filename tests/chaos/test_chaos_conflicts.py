@@ -60,13 +60,13 @@ def test_what_both_sides_of_a_cut_wrote_is_merged_by_a_plugins_resolver(tmp_path
             for key in KEYS:
                 assert await asked(ports[0], "SET", key, b"before") == b"OK"
 
-            async def is_level() -> bool:
+            async def is_in_sync() -> bool:
                 report = await agreed(cluster)
                 told = [await asked(port, "INFO", "replication", store="") for port in ports]
                 is_told = all(b"hypercache_level_members:1" in (each or b"") for each in told)
                 return report is not None and len(report["ring"]) == 2 and is_told
 
-            await eventually(is_level, SERVED_SECONDS, "a copy of everything on every node")
+            await eventually(is_in_sync, SERVED_SECONDS, "a copy of everything on every node")
             cluster.wires.set(cluster.ways({1}, to=True, back=True), BLOCKED)
             for key in KEYS:
                 await asyncio.gather(add(ports[0], key, b"left"), add(ports[1], key, b"right"))

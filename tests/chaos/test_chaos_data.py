@@ -35,14 +35,14 @@ async def level(cluster: ChaosCluster, load: DataLoad, seconds: float = LEVEL_SE
     latest: list[Copies] = []
     names = [key.name for key in load.keys]
 
-    async def is_level() -> bool:
+    async def is_in_sync() -> bool:
         found = await copies(cluster, names)
         if found is not None:
             latest[:] = [found]
         return found is not None and found.level
 
     try:
-        await eventually(is_level, seconds, "the same at all replicas", 0.3)
+        await eventually(is_in_sync, seconds, "the same at all replicas", 0.3)
     except AssertionError as late:
         seen = latest[-1] if latest else None
         told = "the ring is not at rest" if seen is None else f"{seen.kept} records of {seen.owed}; {seen.differing[:5]}"

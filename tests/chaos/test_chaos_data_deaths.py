@@ -65,14 +65,14 @@ class Fixture:
         """Wait until all that hold these keys hold the same."""
         latest: list[Copies] = []
 
-        async def is_level() -> bool:
+        async def is_in_sync() -> bool:
             found = await copies(self.cluster, keys)
             if found is not None:
                 latest[:] = [found]
             return found is not None and found.level
 
         try:
-            await eventually(is_level, seconds, "the same at all replicas", 0.3)
+            await eventually(is_in_sync, seconds, "the same at all replicas", 0.3)
         except AssertionError as late:
             told = f"{latest[-1].kept} records of {latest[-1].owed}; {latest[-1].differing[:3]}" if latest else "not at rest"
             raise AssertionError(f"{late}: {told}") from None

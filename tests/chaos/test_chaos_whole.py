@@ -45,7 +45,7 @@ class Trial:
         whole: the deployment.
         rng: decides on everything.
         strict: whether clients must see everything at once where no node is harmed. On a machine that is too busy nodes are held
-            for dead that are not, and then an async store need not show its latest writes before all replicas are level.
+            for dead that are not, and then an async store need not show its latest writes before all replicas are in sync.
 
     Attributes:
         latest: how long it took at most until all replicas were the same, in seconds.
@@ -141,14 +141,14 @@ class Trial:
     async def _level(self) -> Copies:
         latest: list[Copies] = []
 
-        async def is_level() -> bool:
+        async def is_in_sync() -> bool:
             found = await copies(self.whole, self.load.names)
             if found is not None:
                 latest[:] = [found]
             return found is not None and found.level
 
         try:
-            await eventually(is_level, SERVED_SECONDS, "the same at all replicas", 0.3)
+            await eventually(is_in_sync, SERVED_SECONDS, "the same at all replicas", 0.3)
         except AssertionError as late:
             seen = latest[-1] if latest else None
             told = "the ring is not at rest" if seen is None else f"{seen.kept} records of {seen.owed}; {seen.differing[:5]}"

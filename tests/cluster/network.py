@@ -472,8 +472,8 @@ class Node:
         store = self.store(name)
         return {key: (store.peek(key) or b"", store.deadline(key) or 0) for key in list(store.keys())}
 
-    def is_level(self) -> bool:
-        return all(feed.is_level for feed in self.replicator.feeds.values()) and not any(
+    def is_in_sync(self) -> bool:
+        return all(feed.is_in_sync for feed in self.replicator.feeds.values()) and not any(
             store.dirty for store in self.keyspace.all_stores()
         )
 

@@ -81,7 +81,7 @@ class Node:
         self.cluster_client_address: str | None = None
         # What its data plane would say.
         self.figures: Callable[[int], tuple[int, int, int, int] | None] = nothing_gained
-        self.is_level: Callable[[], bool] = holds_nothing
+        self.is_in_sync: Callable[[], bool] = holds_nothing
         self.told: list[tuple[int, Suspicion]] = []
         self.wipe(voters)
 
@@ -127,7 +127,7 @@ class Node:
             interval=BEAT_SECONDS,
         )
         self.reconciler.plans.figures = lambda plan: self.figures(plan)
-        self.reconciler.is_level = lambda: self.is_level()
+        self.reconciler.is_in_sync = lambda: self.is_in_sync()
         self.driver.changed = self.reconciler.poke
         self.machine.control.changed = lambda before, behind: self.reconciler.poke()
         self.driver.start()

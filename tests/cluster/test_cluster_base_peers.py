@@ -63,7 +63,7 @@ def test_a_base_peer_that_joins_gets_what_is_there_and_every_write_as_base_frame
     assert told(peer)[1:] == [(Operation.SET, b"k", b"v"), (Operation.EXPIRE, b"k", b""), (Operation.DELETE, b"k", b"")]
     ttls = [message.ttl / 1e9 for message in peer.of(ReplicateData)[1:]]
     assert ttls == [pytest.approx(10, abs=0.1), pytest.approx(20, abs=0.1), 0]
-    assert all(feed.is_level for feed in node.replicator.feeds.values())
+    assert all(feed.is_in_sync for feed in node.replicator.feeds.values())
     assert not peer.of(GenericError)
 
 

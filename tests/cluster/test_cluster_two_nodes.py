@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from hypercache.limits import LEVEL_MESSAGE_BYTES
+from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES
 from hypercache.wire.messages import StreamReset
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network, Node
 
 
-LONG = b"v" * LEVEL_MESSAGE_BYTES
+LONG = b"v" * ANTI_ENTROPY_MESSAGE_BYTES
 """No message that brings many records takes it."""
 
 
@@ -29,7 +29,7 @@ def pair(net: Network) -> tuple[Node, Node]:
 
 def level(net: Network, *nodes: Node, seconds: float = 10.0) -> None:
     def same() -> bool:
-        return all(node.is_level() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
+        return all(node.is_in_sync() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
 
     net.until(same, seconds)
 

@@ -87,7 +87,7 @@ def test_members_are_weighed_and_drained_and_listed_with_what_they_hold(net: Net
     nodes[0].control.slots_held = lambda: {first: 16384, second: 16384}
 
     def listed() -> dict[int, tuple[int, int, bool]]:
-        return {facts.node_id: (facts.vnodes, facts.slots, facts.is_level) for facts in members_of(nodes[0]).all()}
+        return {facts.node_id: (facts.vnodes, facts.slots, facts.is_in_sync) for facts in members_of(nodes[0]).all()}
 
     assert listed() == {first: (128, 16384, True), second: (128, 16384, True)}
     assert reply_to(net, members_of(nodes[1]).weigh, second, 64) == b"+OK\r\n"
@@ -105,7 +105,7 @@ def test_a_client_weighs_and_drains_by_its_commands() -> None:
 
     class Members:
         def all(self) -> list[MemberFacts]:
-            facts = MemberFacts(7, "n7", "up", "voter", "a:1", "c:1", is_self=True, vnodes=64, slots=9000, is_level=True)
+            facts = MemberFacts(7, "n7", "up", "voter", "a:1", "c:1", is_self=True, vnodes=64, slots=9000, is_in_sync=True)
             return [facts]
 
         def remove(self, node_id: int, done: Any) -> None:

@@ -70,12 +70,12 @@ def test_a_founder_holds_all_and_who_joins_gets_its_share_when_it_holds_it() -> 
     _, filling = joining(net, 2)
     net.until(lambda: target(net.leader.state) == (1, 2))
     net.run(5)
-    assert (net.ring(), net.leader.state.members[2].is_level) == ((1,), False)
+    assert (net.ring(), net.leader.state.members[2].is_in_sync) == ((1,), False)
     assert net.leader.reconciler.view().progress[2].slots_total == 10
     filling.done = 10
     net.until(lambda: net.ring() == (1, 2), 2)
     assert net.leader.state.plan is None
-    assert net.leader.state.members[2].is_level
+    assert net.leader.state.members[2].is_in_sync
     log = net.leader.driver.raft.log.last_index
     net.run(5)
     assert net.leader.driver.raft.log.last_index == log
@@ -241,14 +241,14 @@ def test_who_came_back_without_its_log_and_never_joins_anew_loses_its_slots_like
     net.until(lambda: net.ring() == (1, 2), 6)
 
 
-# Who is level (rule 6)
+# Who is in sync (rule 6)
 
 
 def test_a_node_that_returns_is_level_when_it_says_so_and_moves_no_data() -> None:
     net = settled(3)
     three = net.nodes[3]
     level: list[bool] = []
-    three.is_level = lambda: bool(level)
+    three.is_in_sync = lambda: bool(level)
     three.kill()
     net.until(lambda: net.states()[3] is DOWN)
     three.start()
@@ -268,7 +268,7 @@ def test_a_leader_that_returns_says_that_it_is_level_too() -> None:
     one = net.found()
     one.kill()
     one.start()
-    net.until(lambda: 1 in one.state.members and one.state.members[1].boot == 2 and one.state.members[1].is_level)
+    net.until(lambda: 1 in one.state.members and one.state.members[1].boot == 2 and one.state.members[1].is_in_sync)
 
 
 # Weights

@@ -25,7 +25,7 @@ STATES = {
 
 
 def cluster(states: str, voters: str, learners: str = "", **seen: Any) -> tuple[ControlState, GroupView]:
-    """Return a cluster of nodes 1, 2 …, led by 1; all that are not down are heard, and all are level. None is to hold slots.
+    """Return a cluster of nodes 1, 2 …, led by 1; all that are not down are heard, and all are in sync. None is to hold slots.
 
     Args:
         states: a letter a member, ``-`` for none; ``B`` is a base peer that is joining.

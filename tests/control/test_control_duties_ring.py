@@ -31,7 +31,7 @@ STATES = {
 def cluster(
     states: str, ring: str, plan: str = "", done: str = "", *, drained: str = "", syncing: str = "", **seen: Any
 ) -> tuple[ControlState, RingView]:
-    """Return a cluster of nodes 1, 2 …; all that are not down are heard, those of the ring are level, but for those that sync.
+    """Return a cluster of nodes 1, 2 …; all that are not down are heard, those of the ring are in sync, but for those that sync.
 
     Args:
         states: a letter a member, ``-`` for none.
@@ -39,7 +39,7 @@ def cluster(
         plan: those of the target of a plan that is under way.
         done: those that have reported that they hold all of it.
         drained: those that are to hold nothing.
-        syncing: those of the ring that are not level.
+        syncing: those of the ring that are not in sync.
         seen: what is otherwise in the `RingView`, or ``weights``.
     """
     weights = seen.pop("weights", {})
@@ -352,7 +352,7 @@ class Story:
         if self.state.ring != before.ring:
             assert before.plan is not None
             assert self.state.ring == decode_plan(before.plan.data).target
-            assert all(self.state.members[each.node_id].is_level for each in self.state.ring)
+            assert all(self.state.members[each.node_id].is_in_sync for each in self.state.ring)
 
     def happen(self, what: str, node_id: int) -> None:
         member = self.state.members.get(node_id)
@@ -384,7 +384,7 @@ class Story:
         """Do one thing; return False where nothing is to be done."""
         before = self.state
         for node_id, member in sorted(self.state.members.items()):
-            if member.lives and not member.is_level and self.state.in_ring(node_id):
+            if member.lives and not member.is_in_sync and self.state.in_ring(node_id):
                 self.apply(MemberLevel(node_id, member.boot))
             elif member.state is MemberState.JOINING:
                 self.apply(SetMemberState(node_id, MemberState.UP))

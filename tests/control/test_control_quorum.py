@@ -117,9 +117,9 @@ def test_a_store_that_is_emptied_is_another_one_of_its_name() -> None:
 def test_a_member_that_asks_for_it_is_passed_over_until_it_is_level_again() -> None:
     plane = founded()
     member = next(iter(plane.state.members.values()))
-    assert member.is_level
+    assert member.is_in_sync
     assert plane.code(MemberLevel(member.node_id, member.boot, level=False)) is Code.OK
-    assert not plane.state.members[member.node_id].is_level
+    assert not plane.state.members[member.node_id].is_in_sync
     assert plane.code(MemberLevel(member.node_id, member.boot + 1, level=False)) is Code.STALE
     assert plane.code(MemberLevel(member.node_id, member.boot)) is Code.OK
-    assert plane.state.members[member.node_id].is_level
+    assert plane.state.members[member.node_id].is_in_sync

@@ -49,7 +49,7 @@ def test_the_founder_holds_all_and_is_level() -> None:
     plane = Plane()
     assert plane.code(FoundCluster(CLUSTER, node(1, vnodes=64), 2)) is Code.OK
     assert plane.state.ring == (RingMember(1, 64),)
-    assert plane.state.members[1].is_level
+    assert plane.state.members[1].is_in_sync
     assert plane.state.replicas == 2
     assert (plane.state.in_ring(1), plane.state.in_ring(2)) == (True, False)
 
@@ -66,7 +66,7 @@ def test_a_founder_without_a_weight_founds_nothing() -> None:
 def test_founding_again_does_not_make_the_new_start_level() -> None:
     plane = founded()
     plane.apply(FoundCluster(CLUSTER, node(1, boot=2), 5))
-    assert not plane.state.members[1].is_level
+    assert not plane.state.members[1].is_in_sync
     assert plane.state.replicas == 3
 
 
@@ -75,19 +75,19 @@ def test_a_node_that_joins_has_no_slots_before_a_plan_gives_it_some() -> None:
     assert plane.state.ring == ring(1)
 
 
-# Who is level (rule 6)
+# Who is in sync (rule 6)
 
 
 def test_a_start_is_level_once_that_is_agreed_and_the_next_one_is_not() -> None:
     plane = founded(2)
-    assert not plane.state.members[2].is_level
+    assert not plane.state.members[2].is_in_sync
     assert plane.code(MemberLevel(2, 1)) is Code.OK
-    assert plane.state.members[2].is_level
+    assert plane.state.members[2].is_in_sync
     behind = plane.state
     assert plane.code(MemberLevel(2, 1)) is Code.OK
     assert plane.state is behind
     plane.apply(node(2, boot=2))
-    assert not plane.state.members[2].is_level
+    assert not plane.state.members[2].is_in_sync
     assert plane.code(MemberLevel(2, 1)) is Code.STALE
     assert plane.code(MemberLevel(9, 1)) is Code.UNKNOWN
 
@@ -101,7 +101,7 @@ def test_who_came_back_without_its_log_is_not_level_though_its_start_was() -> No
     assert plane.code(MemberLevel(2, 1)) is Code.STALE
     plane.state = apply_configuration(plane.state, (1,), ())
     plane.apply(node(2, boot=1, fresh=True))
-    assert (plane.state.members[2].boot, plane.state.members[2].is_level) == (1, False)
+    assert (plane.state.members[2].boot, plane.state.members[2].is_in_sync) == (1, False)
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_only_who_is_up_or_leaves_and_is_level_may_be_primary_where_others_live(
 
 
 def test_a_node_without_a_boot_is_never_level() -> None:
-    assert not Member(2, "a:1", boot=0, level_boot=0).is_level
+    assert not Member(2, "a:1", boot=0, level_boot=0).is_in_sync
 
 
 # Weights
@@ -212,14 +212,14 @@ def test_a_plan_that_is_carried_out_makes_its_target_the_ring() -> None:
     assert plane.state.ring == ring(1)
     assert plane.code(EndPlan(index, done=True, level=((2, 1), (3, 1)))) is Code.OK
     assert (plane.state.ring, plane.state.plan) == (ring(1, 2, 3), None)
-    assert [plane.state.members[each].is_level for each in (1, 2, 3)] == [True, True, True]
+    assert [plane.state.members[each].is_in_sync for each in (1, 2, 3)] == [True, True, True]
 
 
 def test_a_plan_that_is_given_up_leaves_the_ring_as_it_was() -> None:
     plane, index = planned(1, 2)
     assert plane.code(EndPlan(index, done=False, level=((2, 1),))) is Code.OK
     assert (plane.state.ring, plane.state.plan) == (ring(1), None)
-    assert not plane.state.members[2].is_level
+    assert not plane.state.members[2].is_in_sync
 
 
 def test_a_plan_is_not_carried_out_where_one_that_was_level_has_started_again() -> None:

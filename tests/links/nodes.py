@@ -167,9 +167,9 @@ class LinkedNode:
         return {other.node_id for other in others} - {self.node_id} == linked
 
     @property
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Whether its members have all that was written here."""
-        return not self.replication.anti_entropy.jobs and all(feed.is_level for feed in self.replicator.feeds.values())
+        return not self.replication.anti_entropy.jobs and all(feed.is_in_sync for feed in self.replicator.feeds.values())
 
     def of(self, cls: type[Any]) -> list[Any]:
         """Return the messages of a class that were handled."""

@@ -79,7 +79,7 @@ class Tampering:
 
 
 def level(*nodes: Node) -> bool:
-    return all(node.is_level() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
+    return all(node.is_in_sync() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
 
 
 def write_for(net: Network, nodes: list[Node], seconds: float, rng: random.Random) -> None:

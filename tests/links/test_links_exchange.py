@@ -99,8 +99,8 @@ async def three(nodes: Nodes, *overrides: str, tls: bool = True) -> list[LinkedN
         certificate = authority.node(node_id).settings() if authority is not None else None
         made.append(await nodes.start(node_id, *settings, *join, tls=certificate))
     await linked(*made)
-    # All are level, so that what is counted is the test's alone.
-    await until(lambda: all(len(node.replicator.feeds) == 2 and node.is_level for node in made))
+    # All are in sync, so that what is counted is the test's alone.
+    await until(lambda: all(len(node.replicator.feeds) == 2 and node.is_in_sync for node in made))
     return made
 
 

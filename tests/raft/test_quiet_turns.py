@@ -10,7 +10,7 @@ LATE_COMMITS = Options(pre_vote=False, check_quorum=False, prompt_commits=False)
 
 
 def leading(options: Options = PLAIN) -> Raft:
-    """Return the leader of three nodes that are level, which has nothing to do."""
+    """Return the leader of three nodes that are in sync, which has nothing to do."""
     group = Group.of(3, options)
     group.elect(1)
     group.settle()

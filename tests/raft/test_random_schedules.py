@@ -115,7 +115,7 @@ class Schedule:
 
     Args:
         number: the seed.
-        careful: what liveness needs and safety does not: only who is level becomes a voter, for who has no log gives no vote; and
+        careful: what liveness needs and safety does not: only who is in sync becomes a voter, for who has no log gives no vote; and
             pre-votes and quorum checks, without which who is removed may disturb for ever.
     """
 

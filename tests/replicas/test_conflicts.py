@@ -70,7 +70,7 @@ class Cluster:
         self.net.heal()
         self.net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
         self.ring.become(self.nodes)
-        self.net.until(lambda: all(node.is_level() for node in self.nodes))
+        self.net.until(lambda: all(node.is_in_sync() for node in self.nodes))
 
     def values(self) -> list[dict[bytes, bytes]]:
         return [{key: value for key, (value, _) in node.contents("shared").items()} for node in self.nodes]
@@ -80,7 +80,7 @@ class Cluster:
 def test_what_both_sides_of_a_cut_wrote_is_merged_when_it_heals(net: Network, lacking: tuple[int, ...]) -> None:
     cluster = Cluster(net, lacking)
     cluster.add(cluster.nodes, b"0")
-    net.until(lambda: all(node.is_level() for node in cluster.nodes))
+    net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
     majority, rest = cluster.part()
     for number in range(3):
         cluster.add(majority, b"1.%d" % number)
@@ -114,7 +114,7 @@ def test_writes_after_the_cut_are_in_conflict_with_nothing(net: Network) -> None
     conflicts = [node.store("shared").arbiter.conflicts for node in cluster.nodes]
     for word in (b"3", b"4"):
         cluster.add(cluster.nodes, word)
-        net.until(lambda: all(node.is_level() for node in cluster.nodes))
+        net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
     assert cluster.values() == [dict.fromkeys(KEYS, b"1,2,3,4")] * 3
     assert [node.store("shared").arbiter.conflicts for node in cluster.nodes] == conflicts
 
@@ -129,7 +129,7 @@ def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> 
     net.run(0.1)
     for node in cluster.nodes:
         for feed in node.replicator.feeds.values():
-            if not feed.is_level:
+            if not feed.is_in_sync:
                 # As when more has changed than the outbox holds.
                 feed.outbox.clear()
                 feed.overflowed = True
@@ -150,7 +150,7 @@ def test_whatever_is_cut_and_written_no_write_is_lost(net: Network, seed: int) -
             for key in keys:
                 written.setdefault(key, set()).add(word)
             net.run(rng.choice([0, 0.05, 0.3, 1]))
-        # Nobody waits until all is level before the next one.
+        # Nobody waits until all is in sync before the next one.
         net.heal()
         net.until(lambda: all(len(node.linked()) == 2 for node in cluster.nodes))
         cluster.ring.become(cluster.nodes)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Pair:
-    """Two linked nodes, the first of which is primary of every slot as both see it; the second is level with it, or is not."""
+    """Two linked nodes, the first of which is primary of every slot as both see it; the second is in sync with it, or is not."""
 
     def __init__(self, net: Network, *, level: bool = True) -> None:
         self.net = net
@@ -35,7 +35,7 @@ class Pair:
         self.handover = self.new.replication.handover
 
     def plan(self) -> None:
-        """Have the second node get level for what it is to get."""
+        """Have the second node get in sync for what it is to get."""
         self.ring.become([self.old], live=self.both, pending=[self.new])
         catching_up = self.new.replication.catching_up
         assert catching_up.progress()[:2] == (0, SLOTS)

@@ -41,7 +41,7 @@ def test_what_comes_within_some_milliseconds_is_answered_once(pair: Cluster) -> 
     feed = writer.replicator.feeds[reader.identity.node_id]
     assert feed.unanswered == 20
     # Its answer waits, yet not for long, for there may be none behind.
-    pair.net.until(lambda: feed.is_level)
+    pair.net.until(lambda: feed.is_in_sync)
     assert answers(reader) - before == 1
     assert len(pair.held(reader)) == 20
 

@@ -73,5 +73,5 @@ def test_levelling_brings_long_values_both_ways(two: Cluster) -> None:
     other.store().put(b"l", LONG)
     two.quiet()
     two.ring.become([one, other])
-    one.replication.anti_entropy.level(other.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(other.identity.node_id, range(SLOTS), lambda job, level: None)
     two.net.until(lambda: all(node.store().peek(key) == LONG for node in two.nodes for key in (b"k", b"l")), 30)

@@ -1,4 +1,4 @@
-"""Several nodes that share the slots: who is told what, and how those that missed something become level."""
+"""Several nodes that share the slots: who is told what, and how those that missed something become in sync."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ class Cluster:
     def held(self, node: Node) -> set[bytes]:
         return set(node.contents())
 
-    def level(self, seconds: float = 10.0, keys: Iterable[bytes] = KEYS) -> None:
+    def sync(self, seconds: float = 10.0, keys: Iterable[bytes] = KEYS) -> None:
         """Await that each node holds its share of the keys, and nothing else."""
         alive = [node for node in self.nodes if node.clock.alive]
         self.net.until(lambda: all(self.held(node) == self.of(node, keys) for node in alive), seconds)
 
     def quiet(self) -> None:
         self.net.until(
-            lambda: all(node.is_level() and not node.replication.anti_entropy.jobs for node in self.nodes if node.clock.alive)
+            lambda: all(node.is_in_sync() and not node.replication.anti_entropy.jobs for node in self.nodes if node.clock.alive)
         )
 
     def away(self, node: Node) -> None:
@@ -118,11 +118,11 @@ def records(node: Node) -> int:
 def test_a_key_is_on_the_nodes_of_its_slot_and_on_no_other(net: Network, count: int, replicas: int) -> None:
     cluster = Cluster(net, count, replicas)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     assert sum(len(cluster.held(node)) for node in cluster.nodes) == replicas * len(KEYS)
     for key in KEYS[:100]:
         cluster.primary(key).store().delete(key)
-    cluster.level(keys=KEYS[100:])
+    cluster.sync(keys=KEYS[100:])
 
 
 def test_who_is_there_is_told_at_once_though_another_member_is_away(net: Network) -> None:
@@ -200,7 +200,7 @@ def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network)
 
 def test_what_was_deleted_while_a_member_was_away_does_not_come_back(five: Cluster) -> None:
     five.write(KEYS)
-    five.level()
+    five.sync()
     away = five.nodes[1]
     five.away(away)
     gone = [key for key in KEYS if five.primary(key) is not away][::2]
@@ -208,13 +208,13 @@ def test_what_was_deleted_while_a_member_was_away_does_not_come_back(five: Clust
         five.primary(key).store().delete(key)
     five.net.run(0.2)
     five.back()
-    five.level(keys=set(KEYS) - set(gone))
+    five.sync(keys=set(KEYS) - set(gone))
 
 
 def test_what_was_deleted_does_not_come_back_though_the_hints_are_lost(net: Network) -> None:
     cluster = Cluster(net, 3, 3, outbox=10)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     away = cluster.nodes[1]
     cluster.away(away)
     gone = [key for key in KEYS if cluster.primary(key) is not away]
@@ -222,7 +222,7 @@ def test_what_was_deleted_does_not_come_back_though_the_hints_are_lost(net: Netw
         cluster.primary(key).store().delete(key)
     net.run(0.2)
     cluster.back()
-    cluster.level(keys=set(KEYS) - set(gone))
+    cluster.sync(keys=set(KEYS) - set(gone))
 
 
 def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_missed_them(net: Network) -> None:
@@ -238,7 +238,7 @@ def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_m
         node.store()._tombstones.ttl_ms = 1000
         node.replication.repair.heard_until = lambda: None if is_there else 0
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     is_there = False
     cluster.away(away)
     gone = [key for key in KEYS if cluster.primary(key) is not away]
@@ -247,7 +247,7 @@ def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_m
     net.run(3)
     tend()
     cluster.back()
-    cluster.level(keys=set(KEYS) - set(gone))
+    cluster.sync(keys=set(KEYS) - set(gone))
     is_there = True
     net.run(1)
     tend()
@@ -256,7 +256,7 @@ def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_m
 
 def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) -> None:
     five.write(KEYS)
-    five.level()
+    five.sync()
     away = five.nodes[4]
     five.away(away)
     five.nodes[0].store().flush()
@@ -264,13 +264,13 @@ def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) 
     later = [key for key in KEYS[:50] if five.primary(key) is not away]
     five.write(later)
     five.back()
-    five.level(keys=later)
+    five.sync(keys=later)
 
 
 def test_a_flush_whose_maker_is_gone_is_told_by_who_heard_of_it(net: Network) -> None:
     cluster = Cluster(net, 3, 3)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     maker, witness, away = cluster.nodes
     cluster.away(away)
     maker.store().flush()
@@ -282,27 +282,27 @@ def test_a_flush_whose_maker_is_gone_is_told_by_who_heard_of_it(net: Network) ->
 
 def test_a_member_that_starts_empty_is_levelled_though_nobody_says_that_it_must(five: Cluster) -> None:
     five.write(KEYS)
-    five.level()
+    five.sync()
     five.restart(five.nodes[2])
-    five.level()
+    five.sync()
 
 
 def test_a_member_that_is_held_for_dead_does_not_take_itself_for_level(five: Cluster) -> None:
     five.write(KEYS)
-    five.level()
+    five.sync()
     empty = five.nodes[2]
     empty.kill()
     five.ring.become(five.nodes, live=[node for node in five.nodes if node is not empty])
     five.net.run(0.2)
     again = five.restart(empty)
-    assert not again.replication.catching_up.is_level
-    five.net.until(lambda: again.replication.catching_up.is_level)
+    assert not again.replication.catching_up.is_in_sync
+    five.net.until(lambda: again.replication.catching_up.is_in_sync)
     assert five.held(again) == five.of(again)
 
 
 def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it_is_level(five: Cluster) -> None:
     five.write(KEYS)
-    five.level()
+    five.sync()
     empty = five.nodes[2]
     others = [node for node in five.nodes if node is not empty]
     told: list[bool] = []
@@ -310,12 +310,12 @@ def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it
     five.ring.become(five.nodes, live=others)
     five.net.run(0.2)
     again = five.restart(empty)
-    again.replication.catching_up.on_level = lambda: told.append(True)
+    again.replication.catching_up.on_in_sync = lambda: told.append(True)
     five.net.until(lambda: len(again.linked()) == 4)
     five.ring.become(five.nodes, syncing=[again])
-    assert not again.replication.catching_up.is_level
+    assert not again.replication.catching_up.is_in_sync
     five.net.until(lambda: told)
-    assert again.replication.catching_up.is_level
+    assert again.replication.catching_up.is_in_sync
     assert five.held(again) == five.of(again)
     five.ring.become(five.nodes)
     five.net.run(0.5)
@@ -325,7 +325,7 @@ def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it
 def test_a_record_that_differs_is_found_and_mended_in_the_background(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     key = KEYS[0]
     primary, replica = cluster.holders(key)
     replica.store().drop_slot(slot_of(key))
@@ -339,7 +339,7 @@ def test_a_record_that_differs_is_found_and_mended_in_the_background(net: Networ
 def test_a_member_that_answers_late_is_not_asked_more_meanwhile(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     late = cluster.nodes[2]
     lacking = next(key for key in KEYS if late in cluster.holders(key)[1:])
     late.store().drop_slot(slot_of(lacking))
@@ -360,7 +360,7 @@ def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monke
     monkeypatch.setattr(AntiEntropy, "answer_joint", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     replica = cluster.holders(KEYS[0])[1]
     replica.store().drop_slot(slot_of(KEYS[0]))
     net.until(lambda: replica.store().get(KEYS[0]) == b"v", 8)
@@ -369,7 +369,7 @@ def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monke
 def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     net.run(3)
     asked = [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes]
     net.run(6)
@@ -379,7 +379,7 @@ def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> Non
 def test_a_key_that_is_suspected_is_mended_at_once(net: Network) -> None:
     cluster = Cluster(net, 3, 2)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     key = KEYS[0]
     primary, replica = cluster.holders(key)
     replica.store().drop_slot(slot_of(key))
@@ -397,10 +397,10 @@ def buried(store: Store, keys: Iterable[bytes]) -> int:
 def test_deletions_are_forgotten_once_all_holders_were_seen_level(net: Network, settling: float) -> None:
     cluster = Cluster(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     for key in KEYS[:50]:
         cluster.primary(key).store().delete(key)
-    cluster.level(keys=KEYS[50:])
+    cluster.sync(keys=KEYS[50:])
     net.run(settling / 4)
     assert [buried(node.store(), KEYS) for node in cluster.nodes] == [50] * 3
     net.until(lambda: not any(buried(node.store(), KEYS) for node in cluster.nodes), 3 * settling / 4)
@@ -410,7 +410,7 @@ def test_deletions_are_forgotten_once_all_holders_were_seen_level(net: Network, 
 def test_deletions_are_remembered_while_a_holder_is_away(net: Network, settling: float) -> None:
     cluster = Cluster(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     away = cluster.nodes[2]
     cluster.away(away)
     gone = [key for key in KEYS if cluster.primary(key) is not away]
@@ -419,7 +419,7 @@ def test_deletions_are_remembered_while_a_holder_is_away(net: Network, settling:
     net.run(settling)
     assert [buried(node.store(), gone) for node in cluster.nodes[:2]] == [len(gone)] * 2
     cluster.back()
-    cluster.level(keys=set(KEYS) - set(gone), seconds=20)
+    cluster.sync(keys=set(KEYS) - set(gone), seconds=20)
 
 
 @pytest.mark.all_slots
@@ -441,7 +441,7 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
     cluster.write(KEYS[:20], b"while pending")
     cluster.ring.become(cluster.nodes)
     assert new.replication.catching_up.progress()[:2] == (0, 0)
-    cluster.level(seconds=20)
+    cluster.sync(seconds=20)
     for key in KEYS[:20]:
         assert {node.store().get(key) for node in cluster.holders(key)} == {b"while pending"}
 
@@ -539,7 +539,7 @@ def test_a_member_that_missed_a_key_from_first_to_last_learns_that_it_was_delete
     cluster = Cluster(net, 3, 3, outbox=5)
     away = cluster.nodes[2]
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     cluster.away(away)
     # Their slots hold the same otherwise.
     keys = [b"{%s}short-lived" % key for key in KEYS if cluster.primary(key) is not away]
@@ -595,18 +595,18 @@ def test_members_are_levelled_though_a_frame_holds_little(net: Network) -> None:
     cluster.ring.become([one, two])
     for key in keys[:1000]:
         one.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.level(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
     net.until(lambda: len(cluster.held(one)) == 3000, 30)
     for key in keys[:1000]:
         two.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.level(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
 
 
 def test_no_deletion_is_forgotten_that_the_storage_tier_does_not_have(net: Network, settling: float) -> None:
     cluster = Cluster(net, 2, 2, repair=2.0)
     cluster.write(KEYS)
-    cluster.level()
+    cluster.sync()
     stored = cluster.nodes[0].store().next_stamp()
     for node in cluster.nodes:
         node.replication.repair.stored_until = lambda store: stored

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.limits import LEVEL_REST_MAX_SECONDS, LEVEL_REST_MIN_SECONDS, LEVEL_SLICE_COUNT
+from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replicas.slices import Slices
 from hypercache.replication.pace import Pace
 from hypercache.store import Store
@@ -53,29 +53,29 @@ def loop() -> Loop:
 
 def test_a_slice_ends_after_so_many_records(loop: Loop) -> None:
     slices = Slices(loop, Pace(0, 0.0))
-    done = loop.pieces(slices, 100, LEVEL_SLICE_COUNT // 4)
+    done = loop.pieces(slices, 100, ANTI_ENTROPY_SLICE_COUNT // 4)
     loop.until(lambda: len(done) == 100)
     assert max(map(done.count, done)) == 4
 
 
 def test_the_next_slice_waits_as_long_as_the_last_one_took(loop: Loop) -> None:
     slices = Slices(loop, Pace(0, 0.0))
-    done = loop.pieces(slices, 10, LEVEL_SLICE_COUNT, 0.01)
+    done = loop.pieces(slices, 10, ANTI_ENTROPY_SLICE_COUNT, 0.01)
     loop.until(lambda: len(done) == 10)
     assert all(after - before >= 0.02 for before, after in pairwise(done))
 
 
 def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
     slices = Slices(loop, Pace(0, 0.0))
-    done = loop.pieces(slices, 3, LEVEL_SLICE_COUNT)
+    done = loop.pieces(slices, 3, ANTI_ENTROPY_SLICE_COUNT)
     loop.until(lambda: len(done) == 1)
     # Something else runs when the second is due, and takes 8 ms.
     loop.advance(0.008)
     late = loop.seconds()
     assert len(done) == 2
     loop.until(lambda: len(done) == 3)
-    assert done[2] - late >= 0.008 - 2 * LEVEL_REST_MIN_SECONDS
-    assert done[2] - late <= LEVEL_REST_MAX_SECONDS
+    assert done[2] - late >= 0.008 - 2 * ANTI_ENTROPY_REST_MIN_SECONDS
+    assert done[2] - late <= ANTI_ENTROPY_REST_MAX_SECONDS
 
 
 def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
@@ -83,7 +83,7 @@ def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
     slices = Slices(loop, pace)
     pace.spend(10_000)
     patient = loop.pieces(slices, 1, 1)
-    urgent = loop.pieces(slices, 5, LEVEL_SLICE_COUNT, urgent=True)
+    urgent = loop.pieces(slices, 5, ANTI_ENTROPY_SLICE_COUNT, urgent=True)
     loop.until(lambda: len(urgent) == 5)
     assert loop.seconds() < 0.01
     loop.until(lambda: patient)
@@ -107,7 +107,7 @@ def test_no_turn_of_a_node_handles_many_records_while_slots_move(net: Network, m
     ring.become([old], live=[old, new])
     for number in range(KEYS):
         old.store().put(b"%d" % number, b"v")
-    net.until(old.is_level)
+    net.until(old.is_in_sync)
     handled, turns = 0, [0]
 
     def counted(name: str) -> None:
@@ -135,4 +135,4 @@ def test_no_turn_of_a_node_handles_many_records_while_slots_move(net: Network, m
     ring.become([old], live=[old, new], pending=[new])
     net.until(lambda: new.store().count == KEYS, 60)
     assert sum(turns) >= 2 * KEYS
-    assert max(turns) <= LEVEL_SLICE_COUNT * 2
+    assert max(turns) <= ANTI_ENTROPY_SLICE_COUNT * 2

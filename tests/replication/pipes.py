@@ -181,15 +181,15 @@ class Pipe:
         self.source.feeds[self.target.origin].overflowed = True
 
     @property
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         store = self.source.store()
-        return self.source.feeds[self.target.origin].is_level and not store.dirty
+        return self.source.feeds[self.target.origin].is_in_sync and not store.dirty
 
 
 def settle(pipes: list[Pipe]) -> None:
-    """Move everything on until all pipes are level."""
+    """Move everything on until all pipes are in sync."""
     for _ in range(10_000):
-        if all(pipe.is_level for pipe in pipes):
+        if all(pipe.is_in_sync for pipe in pipes):
             return
         for pipe in pipes:
             pipe.produce()

@@ -7,7 +7,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import LEVEL_WANTED_MAX_COUNT
+from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.differences import compare, keys_of, known_records, summary, wanted_records
 from hypercache.replication.owed import Owed
 from hypercache.replication.pace import Pace
@@ -47,7 +47,7 @@ def test_what_one_lacks_or_has_older_is_sent_and_nothing_else_and_nothing_under_
 
 
 def level(one: Store, other: Store) -> int:
-    """Make two stores level in a slot; return how many records were sent."""
+    """Bring two stores in sync in a slot; return how many records were sent."""
     pull = SlotPull("default", (), known_records(one, [SLOT]))
     owed, wanted = compare(summary(other, [SLOT]), pull.records, other.floor)
     moves = [(other, one, keys_of(other, [SLOT], owed)), (one, other, keys_of(one, [SLOT], set(wanted)))]
@@ -107,7 +107,7 @@ def test_a_deleted_key_is_deleted_at_the_other_and_does_not_come_back() -> None:
 def test_who_lacks_more_than_an_answer_names_wants_all() -> None:
     assert wanted_records(list(range(3)))[0] is False
     assert [each.key_hash for each in wanted_records(list(range(3)))[1]] == [0, 1, 2]
-    assert wanted_records(list(range(LEVEL_WANTED_MAX_COUNT + 1))) == (True, ())
+    assert wanted_records(list(range(ANTI_ENTROPY_WANTED_MAX_COUNT + 1))) == (True, ())
 
 
 def test_all_keys_of_slots_are_found_where_no_hashes_are_given() -> None:

@@ -143,7 +143,7 @@ def test_where_the_peer_lacks_what_an_expire_follows_it_gets_the_whole_at_once(a
     source.answer(1, answer)
     assert source.produce()[0][:3] == (Operation.SET, b"k", b"v")
     source.answer(1)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def test_a_base_peers_full_copy_has_every_record_and_tombstone_of_the_slots_that
     assert {each[1] for each in sent} == own
     assert b"3" not in own or (Operation.DELETE, b"3") in {each[:2] for each in sent}
     source.answer(len(sent))
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_a_peer_that_is_linked_hears_of_the_floors_that_it_has_not_taken() -> None:
@@ -232,7 +232,7 @@ def test_what_was_promised_ends_when_all_of_it_is_answered() -> None:
     assert not ended
     source.answer(1)
     assert ended == [(5, True)]
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_a_promise_of_which_the_peer_does_not_take_a_part_is_not_kept_and_nothing_of_it_is_sent_again() -> None:
@@ -247,7 +247,7 @@ def test_a_promise_of_which_the_peer_does_not_take_a_part_is_not_kept_and_nothin
     source.answer(2)
     assert ended == [(2, False)]
     assert source.produce(NOW_MS + 10_000) == []
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 @pytest.mark.usefixtures("_one_by_one")
@@ -283,7 +283,7 @@ def test_more_hints_than_the_outbox_holds_have_the_peer_synced() -> None:
     source.store.put(b"one more", b"v")
     source.drain()
     assert source.feed.overflowed
-    assert not source.feed.is_level
+    assert not source.feed.is_in_sync
     assert source.feed.waiting == 0
 
 
@@ -329,14 +329,14 @@ def test_what_is_put_off_waits_longer_each_time_and_is_sent_as_it_is_then() -> N
         assert len(source.produce(now_ms)) == 1
         source.answer(1, LATER, now_ms)
         assert source.produce(now_ms) == []
-        assert not source.feed.is_level
+        assert not source.feed.is_in_sync
         waits.append(source.feed.retry_at_ms - now_ms)
         now_ms = source.feed.retry_at_ms
     assert waits == [200, 400, 800, 1600, 3200, 5000, 5000, 5000]
     source.store.put(b"k", b"new")
     assert source.produce(now_ms)[0][2] == b"new"
     source.answer(1)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
     assert source.feed.retry_at_ms == 0
 
 
@@ -370,10 +370,10 @@ def test_a_floor_that_is_put_off_is_sent_again() -> None:
     source.store.flush()
     assert source.produce()[0][0] == Operation.APPLY
     source.answer(1, LATER)
-    assert not source.feed.is_level
+    assert not source.feed.is_in_sync
     assert source.produce(NOW_MS + 200)[0][0] == Operation.APPLY
     source.answer(1)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_while_a_full_peer_puts_off_much_what_was_promised_waits_but_deletions_pass() -> None:
@@ -399,7 +399,7 @@ def test_retryable_errors_are_retried_and_others_counted(code: int) -> None:
     source.produce(NOW_MS + 200)
     source.answer(1, GenericError(ErrorCode.INTERNAL_ERROR, 0, ""))
     assert source.feed.refused == 1
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_a_key_that_was_evicted_before_it_was_sent_is_deleted_at_the_peer() -> None:
@@ -437,7 +437,7 @@ def test_a_value_too_large_for_a_frame_is_deleted_at_the_peer_and_counted() -> N
     assert [each[:2] for each in source.produce()] == [(Operation.DELETE, b"k"), (Operation.SET, b"l")]
     assert source.feed.oversized == 1
     source.answer(2)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_a_change_of_deadline_that_waits_while_another_value_arrives_is_sent_as_that_value() -> None:
@@ -500,7 +500,7 @@ def test_a_peer_that_does_not_hold_what_a_command_changed_gets_the_whole_once(an
     source.answer(2, answer)
     assert source.produce() == []
     source.answer(1)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_what_no_remembered_command_leads_to_is_sent_whole() -> None:
@@ -562,7 +562,7 @@ def test_of_a_request_about_many_keys_that_was_not_taken_each_is_told_again(answ
     (again,) = source.produce(NOW_MS + 1000)
     assert records(again).keys() == records(first).keys()
     source.answer(2)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
 
 
 def test_a_key_of_a_run_that_changed_again_is_told_once() -> None:

@@ -53,7 +53,7 @@ def test_a_prompt_is_never_sent_again(answer: ReplicateResponse) -> None:
     assert prompts(source) == [PROMPT]
     source.answer(1)
     source.feed.answered(NUMBER, answer, 0)
-    assert source.feed.is_level
+    assert source.feed.is_in_sync
     assert not source.feed.setbacks
 
 
@@ -77,7 +77,7 @@ def test_records_that_were_told_past_the_outbox_and_put_off_are_told_again() -> 
     request = records_request("default", told, NUMBER)
     [event] = opened(source.feed.tell(source.store, request, Alike(run, COPIED), NUMBER))
     assert event.message.value == told
-    assert not source.feed.is_level
+    assert not source.feed.is_in_sync
     source.feed.answered(NUMBER, LATER, NOW_MS)
     assert not source.feed.takes_runs or source.feed.waiting == len(keys)
     [(operation, _, value, *_)] = source.produce(NOW_MS + REPLICATION_RETRY_FIRST_MS)

@@ -239,18 +239,18 @@ def test_filling_waits_while_the_queue_is_long_and_goes_on_after_a_fault(
     node.own(1)
     longest = 0
 
-    def is_level() -> bool:
+    def is_in_sync() -> bool:
         nonlocal longest
         longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._gathered))
-        return node.is_level()
+        return node.is_in_sync()
 
     node.until(lambda: node.tier.filling.added > 500)
     storage.backend.fault = BackendUnavailableError("down")
     for _ in range(300):
         reactor.turn(0.01)
-    assert not node.is_level()
+    assert not node.is_in_sync()
     storage.backend.fault = None
-    node.until(is_level)
+    node.until(is_in_sync)
     assert len(values(storage)) == 3000
     assert longest < 1000
 

@@ -37,7 +37,7 @@ def storage(reactor: ThreadlessReactor) -> StorageNode:
 
 @pytest.fixture
 def start(tmp_path: Path, reactor: ThreadlessReactor, storage: StorageNode) -> Iterator[Callable[..., TierNode]]:
-    """Return a function that starts a node, level with its storage node."""
+    """Return a function that starts a node, in sync with its storage node."""
     nodes: list[TierNode] = []
 
     def make(*overrides: str) -> TierNode:

@@ -115,14 +115,14 @@ class TierNode:
             self.reactor.turn(0.01)
         raise AssertionError("it did not come true")
 
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         queue, filling = self.tier.queue, self.tier.filling
         return not (queue.pending or queue._gathered or filling.unsettled or filling.unfilled or self.tier.warm_up.running)
 
     def level(self) -> None:
         # Who is a member is looked up every now and then.
         self.reactor.turn(0.6)
-        self.until(self.is_level)
+        self.until(self.is_in_sync)
 
     def stop(self) -> None:
         stopped: list[Any] = []

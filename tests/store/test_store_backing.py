@@ -192,7 +192,7 @@ def test_near_their_bound_deletions_leave_no_floor_that_hides_what_the_tier_has(
         key = b"{t}%d" % number
         store.put(key, b"v")
         store.delete(key)
-        store.slot_level(slot_of(key), store.stamp)
+        store.slot_in_sync(slot_of(key), store.stamp)
     assert store.tombstones <= 64
     assert store.tombstones_lost == 0
     assert store.apply_reload(b"{t}other", b"v", 0, stamp_at(-5))

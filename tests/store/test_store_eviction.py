@@ -137,7 +137,7 @@ def test_keys_go_where_what_is_known_of_the_replicas_takes_the_share_of_the_tomb
     keyspace = make_keyspace("lru")
     store = store_of(keyspace, 0)
     for slot in range(SLOTS):
-        store.slot_level(slot, NOW << 80)
+        store.slot_in_sync(slot, NOW << 80)
     keyspace.maxmemory = keyspace.used_bytes() + 2 * MIB
     for number in range(20_000):
         keyspace.advance(NOW + number // 100)

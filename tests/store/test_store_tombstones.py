@@ -160,7 +160,7 @@ def test_near_the_bound_the_oldest_of_a_level_slot_become_its_floor_and_others_s
     level, behind = slot_of(b"{t}"), slot_of(b"{u}")
     others = fill(buried, b"u", 0, 30)
     known = fill(buried, b"t", 30, 30)
-    buried.slot_level(level, stamp_at(49))
+    buried.slot_in_sync(level, stamp_at(49))
     late = fill(buried, b"t", 60, 40)
     assert buried.lost == 0
     assert all(buried.get(behind, key) for key in others)
@@ -186,7 +186,7 @@ def test_a_record_at_or_under_a_slots_floor_is_taken_as_deleted_and_its_sender_c
     store = make(replicating=True, tombstones_max=16)
     slot = slot_of(b"{t}")
     store.apply_put(b"held{t}", b"v", 0, stamp_at(3))
-    store.slot_level(slot, stamp_at(20))
+    store.slot_in_sync(slot, stamp_at(20))
     for number in range(1, 40):
         store.apply_delete(b"%d{t}" % number, stamp_at(number))
     floor = store.slot_floor(slot)
@@ -206,7 +206,7 @@ def test_a_record_at_or_under_a_slots_floor_is_taken_as_deleted_and_its_sender_c
 def test_a_slot_that_is_given_up_or_a_store_that_begins_anew_has_no_floor() -> None:
     for forget in (lambda store: store.drop_slot(slot_of(b"{t}")), lambda store: store.discard_all()):
         store = make(replicating=True, tombstones_max=16)
-        store.slot_level(slot_of(b"{t}"), stamp_at(20))
+        store.slot_in_sync(slot_of(b"{t}"), stamp_at(20))
         for number in range(1, 40):
             store.apply_delete(b"%d{t}" % number, stamp_at(number))
         assert store.slot_floor(slot_of(b"{t}"))
@@ -220,8 +220,8 @@ def test_a_slot_that_is_given_up_or_a_store_that_begins_anew_has_no_floor() -> N
 
 def test_a_level_never_goes_back() -> None:
     buried = Tombstones(8, 1000)
-    buried.slot_level(slot_of(b"{t}"), stamp_at(50))
-    buried.slot_level(slot_of(b"{t}"), stamp_at(1))
+    buried.slot_in_sync(slot_of(b"{t}"), stamp_at(50))
+    buried.slot_in_sync(slot_of(b"{t}"), stamp_at(1))
     fill(buried, b"t", 2, 40)
     assert buried.lost == 0
     assert buried.floors

@@ -28,7 +28,7 @@ def a_new_primary_does_not_wait_for_the_old_one() -> list[Any]:
 @mutant
 def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
     # It is so at once, and says that it lacks nothing.
-    return [patch.object(CatchingUp, "is_level", True), patch.object(CatchingUp, "_look", lambda self, view: None)]
+    return [patch.object(CatchingUp, "is_in_sync", True), patch.object(CatchingUp, "_look", lambda self, view: None)]
 
 
 @mutant

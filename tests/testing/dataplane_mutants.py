@@ -15,7 +15,7 @@ from hypercache.replicas.quorum.stores import QuorumStores
 from hypercache.replication import takeover
 from hypercache.replication.leases import Grants, Lease
 from hypercache.replication.quorum import PendingWrites, SlotQuorum
-from hypercache.replication.takeover import Phase, Take, Tenure
+from hypercache.replication.takeover import Epoch, Phase, Take
 from hypercache.replication.views import SlotViews
 from hypercache.store import Store
 from hypercache.store.tombstones import Tombstones
@@ -63,28 +63,28 @@ def counts_who_is_not_level() -> list[Any]:
 
 @mutant
 def serves_before_a_majority_is_level() -> list[Any]:
-    return [patch.object(Tenure, "_is_level", True)]
+    return [patch.object(Epoch, "_is_in_sync", True)]
 
 
 @mutant
 def levels_with_one_replica() -> list[Any]:
-    real = Tenure._gathered
+    real = Epoch._gathered
 
-    def gathered(self: Tenure) -> Any:
+    def gathered(self: Epoch) -> Any:
         with patch.object(takeover, "is_majority", lambda nodes, members: len(nodes) > 1 or len(members) < 2):
             return real(self)
 
-    return [patch.object(Tenure, "_gathered", gathered)]
+    return [patch.object(Epoch, "_gathered", gathered)]
 
 
 @mutant
 def takes_nothing_over() -> list[Any]:
-    def take_next(self: Tenure) -> Any:
+    def take_next(self: Epoch) -> Any:
         self._takes.clear()
         self.phase = Phase.WAITING
         return self._settle() if self._now >= self._until else list(self._probes())
 
-    return [patch.object(Tenure, "_take_next", take_next)]
+    return [patch.object(Epoch, "_take_next", take_next)]
 
 
 @mutant
@@ -124,10 +124,10 @@ def answers_by_a_version_of_the_ring_that_it_has_not_applied() -> list[Any]:
 
 @mutant
 def the_latest_stamp_of_any_replica_wins() -> list[Any]:
-    """As if all who have answered were level alike: the rule without levels."""
-    real = Tenure.answered
+    """As if all who have answered had the same synced epoch."""
+    real = Epoch.answered
 
-    def answered(self: Tenure, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
+    def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
         if self.phase is Phase.GATHERING and level:
             level = self._level or level
         return real(self, node, attempt, level, now, equal=equal)
@@ -139,7 +139,7 @@ def the_latest_stamp_of_any_replica_wins() -> list[Any]:
         with patch.object(SlotViews, "level", lambda _self, slot: levels[slot]):
             return copy(self, message)
 
-    return [patch.object(Tenure, "answered", answered), patch.object(QuorumReplica, "copy", copied)]
+    return [patch.object(Epoch, "answered", answered), patch.object(QuorumReplica, "copy", copied)]
 
 
 # Rule 3: who has forgotten
@@ -255,13 +255,13 @@ def grants_without_a_round() -> list[Any]:
 
 @mutant
 def anybody_confirms_that_the_lease_is_over() -> list[Any]:
-    real = Tenure.answered
+    real = Epoch.answered
 
-    def answered(self: Tenure, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
+    def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
         self._former = (node, level)
         return real(self, node, attempt, level, now, equal=equal)
 
-    return [patch.object(Tenure, "answered", answered)]
+    return [patch.object(Epoch, "answered", answered)]
 
 
 # Rule 9: expiry
@@ -311,28 +311,28 @@ def planned_nodes_never_count() -> list[Any]:
 
 @mutant
 def is_ready_before_planned_nodes_have_all() -> list[Any]:
-    real = Tenure._progress
+    real = Epoch._progress
 
-    def progress(self: Tenure, node: int | None = None) -> Any:
+    def progress(self: Epoch, node: int | None = None) -> Any:
         effects = real(self, node)
         done = [effect for effect in effects if isinstance(effect, takeover.Confirm)]
         rest = [effect for effect in effects if not isinstance(effect, takeover.Confirm)]
         return rest + [more for effect in done for more in self.confirmed(effect.node)]
 
-    return [patch.object(Tenure, "_progress", progress)]
+    return [patch.object(Epoch, "_progress", progress)]
 
 
 @mutant
 def a_plan_is_active_without_a_level_majority() -> list[Any]:
-    real = Tenure.changed
+    real = Epoch.changed
 
-    def changed(self: Tenure, acting: Any) -> Any:
+    def changed(self: Epoch, acting: Any) -> Any:
         effects = real(self, acting)
         if acting.planned and self.phase is Phase.SERVING:
             self.ready = acting.view
         return effects
 
-    return [patch.object(Tenure, "changed", changed)]
+    return [patch.object(Epoch, "changed", changed)]
 
 
 @mutant
@@ -348,10 +348,10 @@ def a_plan_becomes_active_by_the_word_of_a_former_view() -> list[Any]:
 
 @mutant
 def what_is_older_here_does_not_yield() -> list[Any]:
-    """Who was not level takes over with what it made up itself."""
-    real = Tenure._take_next
+    """Who was not in sync takes over with what it made up itself."""
+    real = Epoch._take_next
 
-    def take_next(self: Tenure) -> Any:
+    def take_next(self: Epoch) -> Any:
         return [Take(each.node, each.level, False) if isinstance(each, Take) else each for each in real(self)]
 
-    return [patch.object(Tenure, "_take_next", take_next)]
+    return [patch.object(Epoch, "_take_next", take_next)]

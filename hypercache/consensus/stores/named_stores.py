@@ -89,7 +89,7 @@ class ClusterStores:
         self._clock.callLater(0, self._propose, DropStore(name), done)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
-        """Bring this node level with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
+        """Bring this node in sync with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
         self._clock.callLater(0, self._read, done)
 
     def _read(self, done: Callable[[bytes | None], None]) -> None:

@@ -33,7 +33,7 @@ class ClusterUsers:
         self._machine = machine
         self._clock = clock
         # The users as this node's log had them at its start, committed or not; None where it has none. A restart goes over earlier
-        # states before it knows the last: until it is level, these are the users.
+        # states before it knows the last: until it is in sync, these are the users.
         self._known = known
         self._users: Users | None = None
         self._file: Mapping[str, bytes] = {}
@@ -49,7 +49,7 @@ class ClusterUsers:
         self._tell(users.agreed)
 
     def start(self) -> None:
-        """Find out when this node is level: from then on it follows each change."""
+        """Find out when this node is in sync: from then on it follows each change."""
         if not self._stopped:
             self._log.read().addCallbacks(self._settle, lambda _: self._clock.callLater(_RETRY_SECONDS, self.start))
 

@@ -29,7 +29,7 @@ class _Told(msgspec.Struct):
 
 
 class FilterPusher:
-    """Keeps the filters of linked peers level with this node's.
+    """Keeps the filters of linked peers in sync with this node's.
 
     Changes are sent after `FILTER_PUSH_SECONDS`. Without changes a beat is sent every `FILTER_BEAT_SECONDS`, since a receiver soon
     distrusts a silent filter. A whole filter is sent a few pages at a time, one link after the other.

@@ -1,4 +1,4 @@
-"""What a primary asks its replicas about what they hold: to say how level they are, to pull where they differ."""
+"""What a primary asks its replicas about what they hold: to tell their synced epochs, to pull where they differ."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.replicas.quorum.primary import QuorumPrimary
-    from hypercache.replication.takeover import Effect, Probe, Tenure
+    from hypercache.replication.takeover import Effect, Epoch, Probe
     from hypercache.replication.views import SlotViews
     from hypercache.wire import Message
     from hypercache.wire.messages import HeldSlots
 
 REPAIR: Final = -1
-"""The attempt of a comparison that is none of a tenure's."""
+"""The attempt of a comparison that is none of an epoch's."""
 
 LEFT_OVER: Final = 1
-"""The level of what an operator has taken for all there is. No tenure has this name: the first ring is older than any store."""
+"""The synced epoch of what an operator has taken for all there is. No real one has it: the first ring is older than any store."""
 
 
 class Comparing:
@@ -33,9 +33,9 @@ class Comparing:
     def __init__(self, primary: QuorumPrimary, levels: SlotViews) -> None:
         self._primary = primary
         self._levels = levels
-        # What each node is to be asked: by slot the attempt, the tenure (0 while it is not settled), whether it must pull.
+        # What each node is to be asked: by slot the attempt, the epoch (0 while it is not settled), whether it must pull.
         self._asked: dict[int, dict[int, tuple[int, int, bool]]] = {}
-        # What each node was asked and has not answered: by slot the view, the attempt and the tenure.
+        # What each node was asked and has not answered: by slot the view, the attempt and the epoch.
         self._unanswered: dict[int, dict[int, tuple[int, int, int]]] = {}
         # Who must be found to hold all that is held here, and when that was last asked: (slot, node).
         self._confirming: dict[tuple[int, int], float] = {}
@@ -44,23 +44,23 @@ class Comparing:
         # What is still to be compared with a node that was away.
         self._sweeps: dict[int, list[int]] = {}
 
-    def probe(self, slots: Iterable[int], tenure: Tenure, effect: Probe) -> None:
-        """Ask what a tenure wants to know, unless the answer is under way: who is slow must not be asked ever more."""
-        settled = tenure.acting.tenure if effect.settled else 0
+    def probe(self, slots: Iterable[int], epoch: Epoch, effect: Probe) -> None:
+        """Ask what an epoch wants to know, unless the answer is under way: who is slow must not be asked ever more."""
+        settled = epoch.acting.epoch if effect.settled else 0
         unanswered = self._unanswered.get(effect.node)
         if unanswered:
             mark = self._primary.view, effect.attempt, settled
             slots = [slot for slot in slots if unanswered.get(slot) != mark]
         self._add(effect.node, slots, effect.attempt, settled)
 
-    def repair(self, slots: Iterable[int], tenure: Tenure, node_id: int) -> None:
-        """Compare slots that share a tenure with a replica, which pulls where it differs."""
-        self._add(node_id, slots, REPAIR, tenure.acting.tenure, repair=True)
+    def repair(self, slots: Iterable[int], epoch: Epoch, node_id: int) -> None:
+        """Compare slots that share an epoch with a replica, which pulls where it differs."""
+        self._add(node_id, slots, REPAIR, epoch.acting.epoch, repair=True)
 
-    def confirm(self, slots: Iterable[int], tenure: Tenure, node_id: int) -> None:
+    def confirm(self, slots: Iterable[int], epoch: Epoch, node_id: int) -> None:
         """Find out when a replica holds all that is held here by now."""
         self._confirming.update(dict.fromkeys([(slot, node_id) for slot in slots], self._primary.now()))
-        self.repair(slots, tenure, node_id)
+        self.repair(slots, epoch, node_id)
 
     def is_confirming(self, slot: int, node_id: int) -> bool:
         """Say whether that is still to be found out of a replica."""
@@ -70,8 +70,8 @@ class Comparing:
         """Note that a replica holds it."""
         primary = self._primary
         done = [slot for slot in slots if self._confirming.pop((slot, node_id), None) is not None]
-        for tenure, some in primary.in_step.sorted(done).items():
-            primary.heard(tenure, some, lambda each: each.confirmed(node_id))
+        for epoch, some in primary.in_step.sorted(done).items():
+            primary.heard(epoch, some, lambda each: each.confirmed(node_id))
 
     def sweep(self, node_id: int, slots: list[int]) -> None:
         """Compare slots with a node that was away, a few at a time."""
@@ -98,7 +98,7 @@ class Comparing:
         for (slot, node_id), asked in self._confirming.items():
             if now - asked >= TAKEOVER_RETRY_SECONDS:
                 self._confirming[slot, node_id] = now
-                self.repair((slot,), self._primary.tenures[slot], node_id)
+                self.repair((slot,), self._primary.epochs[slot], node_id)
         for node_id in list(self._sweeps):
             self._sweep(node_id)
 
@@ -106,21 +106,21 @@ class Comparing:
         """Compare some more slots with a node that was away."""
         primary, slots = self._primary, self._sweeps[node_id]
         batch, self._sweeps[node_id] = slots[:QUORUM_SWEEP_SLOTS_COUNT], slots[QUORUM_SWEEP_SLOTS_COUNT:]
-        for tenure, some in primary.in_step.sorted(batch).items():
-            if tenure.serves and node_id in tenure.quorum.level:
-                self.repair(some, tenure, node_id)
+        for epoch, some in primary.in_step.sorted(batch).items():
+            if epoch.serves and node_id in epoch.quorum.level:
+                self.repair(some, epoch, node_id)
         if not self._sweeps[node_id] or not primary.is_linked(node_id):
             del self._sweeps[node_id]
 
-    def _add(self, node_id: int, slots: Iterable[int], attempt: int, tenure: int, *, repair: bool = False) -> None:
+    def _add(self, node_id: int, slots: Iterable[int], attempt: int, epoch: int, *, repair: bool = False) -> None:
         asked = self._asked.setdefault(node_id, {})
-        alone = attempt, tenure, repair
+        alone = attempt, epoch, repair
         for slot in slots:
             before = asked.get(slot)
             if before is None:
                 asked[slot] = alone
             else:
-                asked[slot] = before[0] if attempt == REPAIR else attempt, tenure, repair or before[2]
+                asked[slot] = before[0] if attempt == REPAIR else attempt, epoch, repair or before[2]
         self._primary.stir()
 
     def send(self) -> None:
@@ -135,8 +135,8 @@ class Comparing:
         primary = self._primary
         if not primary.is_linked(node_id):
             return
-        store, tenures = primary.store, primary.tenures
-        asked = {slot: (tenures[slot], attempt) for slot, (attempt, _, _) in places}
+        store, epochs = primary.store, primary.epochs
+        asked = {slot: (epochs[slot], attempt) for slot, (attempt, _, _) in places}
         # What was asked before something was to be confirmed does not confirm it.
         confirming = frozenset([slot for slot in asked if (slot, node_id) in self._confirming] if self._confirming else ())
         alike: dict[tuple[int, int, bool], list[int]] = {}
@@ -147,10 +147,10 @@ class Comparing:
                 alike[each] = [slot]
         compared = []
         unanswered = self._unanswered.setdefault(node_id, {})
-        for (attempt, tenure, repair), slots in alike.items():
+        for (attempt, epoch, repair), slots in alike.items():
             digests = digests_as_bytes(digests_of(store, slots))
-            compared.append(ComparedSlots(tenure, repair, slots_as_bytes(slots), digests))
-            unanswered.update(dict.fromkeys(slots, (primary.view, attempt, tenure)))
+            compared.append(ComparedSlots(epoch, repair, slots_as_bytes(slots), digests))
+            unanswered.update(dict.fromkeys(slots, (primary.view, attempt, epoch)))
         message = QuorumCompare(primary.view, store.name, tuple(compared))
         if not primary.ask(node_id, message, partial(self._answered, node_id, primary.view, asked, confirming)):
             self._is_answered(node_id, asked)
@@ -158,34 +158,34 @@ class Comparing:
     # Answers
 
     def _answered(
-        self, node_id: int, view: int, asked: dict[int, tuple[Tenure, int]], confirming: frozenset[int], answer: Message | None
+        self, node_id: int, view: int, asked: dict[int, tuple[Epoch, int]], confirming: frozenset[int], answer: Message | None
     ) -> None:
         primary = self._primary
         self._is_answered(node_id, asked)
         if not isinstance(answer, QuorumCompared) or view != primary.view:
             return
-        # Of slots that share a tenure those that are answered alike are told it together.
+        # Of slots that share an epoch those that are answered alike are told it together.
         for held in answer.slots:
             slots = slots_of_bytes(held.slots)
             if held.equal and confirming:
                 self.confirmed(confirming.intersection(slots), node_id)
-            told: dict[tuple[Tenure, int], list[int]] = {}
+            told: dict[tuple[Epoch, int], list[int]] = {}
             for slot in slots:
                 each = asked.get(slot)
                 if each in told:
                     told[each].append(slot)
                 elif each is not None:
                     told[each] = [slot]
-            for (tenure, attempt), some in told.items():
-                still = primary.in_step.sorted_still(dict.fromkeys(some, tenure))
+            for (epoch, attempt), some in told.items():
+                still = primary.in_step.sorted_still(dict.fromkeys(some, epoch))
                 for present, its_slots in still.items():
                     self._told(node_id, present, its_slots, attempt, held)
 
-    def _told(self, node_id: int, tenure: Tenure, slots: list[int], attempt: int, held: HeldSlots) -> None:
-        """Give a tenure what a replica has answered about slots that have it."""
+    def _told(self, node_id: int, epoch: Epoch, slots: list[int], attempt: int, held: HeldSlots) -> None:
+        """Give an epoch what a replica has answered about slots that have it."""
         primary, level, equal = self._primary, held.level, held.equal
         now = primary.now()
-        if tenure.phase is Phase.GATHERING:
+        if epoch.phase is Phase.GATHERING:
             levels, left_over = self._levels, self._left_over
             apart = {slot for slot in slots if slot in left_over or LEFT_OVER in (level, levels.level(slot))}
             for slot in apart:
@@ -193,7 +193,7 @@ class Comparing:
                 self._weigh(slot, now)
             slots = [slot for slot in slots if slot not in apart]
         if slots:
-            primary.heard(tenure, slots, lambda each: each.answered(node_id, attempt, level, now, equal=equal))
+            primary.heard(epoch, slots, lambda each: each.answered(node_id, attempt, level, now, equal=equal))
 
     def _is_answered(self, node_id: int, slots: Iterable[int]) -> None:
         """Let a node be asked the same again."""
@@ -202,17 +202,17 @@ class Comparing:
             unanswered.pop(slot, None)
 
     def _weigh(self, slot: int, now: float) -> None:
-        """Give a tenure the answers of those who could be asked, once all have said something: the most level first."""
+        """Give an epoch the answers of those who could be asked, once all have said something: the most up-to-date first."""
         primary, answers = self._primary, self._left_over[slot]
         others = [
-            node_id for node_id in primary.tenures[slot].acting.active if node_id != primary.own_id and primary.is_linked(node_id)
+            node_id for node_id in primary.epochs[slot].acting.active if node_id != primary.own_id and primary.is_linked(node_id)
         ]
         if answers.keys() >= set(others):
             for node_id, (attempt, level, equal) in sorted(answers.items(), key=lambda item: -item[1][1]):
                 hear = partial(_answer, node_id, attempt, level, now, equal=equal)
-                primary.heard(primary.tenures[slot], (slot,), hear)
+                primary.heard(primary.epochs[slot], (slot,), hear)
             del self._left_over[slot]
 
 
-def _answer(node_id: int, attempt: int, level: int, now: float, tenure: Tenure, *, equal: bool) -> list[Effect]:
-    return tenure.answered(node_id, attempt, level, now, equal=equal)
+def _answer(node_id: int, attempt: int, level: int, now: float, epoch: Epoch, *, equal: bool) -> list[Effect]:
+    return epoch.answered(node_id, attempt, level, now, equal=equal)

@@ -20,14 +20,14 @@ from hypercache.replication.acknowledged import AcknowledgedStamps
 from hypercache.replication.outbox import COPIED, Change, Outbox
 from hypercache.replication.records import AMENDED, RECORD_BYTES
 from hypercache.replication.stamps import joined
-from hypercache.replication.takeover import SETTLED, Tenure
+from hypercache.replication.takeover import SETTLED, Epoch
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumRecord, QuorumWrite, QuorumWritten
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from hypercache.replicas.quorum.tenures import Tenures
+    from hypercache.replicas.quorum.epochs import Epochs
     from hypercache.store import Store
     from hypercache.wire import Message
 
@@ -35,19 +35,19 @@ _MESSAGE_MAX_BYTES: Final = TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES
 
 
 class Told(msgspec.Struct, frozen=True, gc=False):
-    """A change that a replica was told, with the tenure that it was made in."""
+    """A change that a replica was told, with the epoch that it was made in."""
 
     slot: int
     key: bytes
     stamp: int
-    tenure: Tenure
+    epoch: Epoch
 
 
 class Primary(Protocol):
     """What a feed needs of the primary (`hypercache.replicas.quorum.primary.QuorumPrimary`)."""
 
-    tenures: dict[int, Tenure]
-    in_step: Tenures
+    epochs: dict[int, Epoch]
+    in_step: Epochs
     store: Store
 
     @property
@@ -67,7 +67,7 @@ class Primary(Protocol):
         """Note that a node holds changes."""
         ...
 
-    def told(self, slot: int, key: bytes, tenure: Tenure) -> tuple[Told, QuorumRecord]:
+    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[Told, QuorumRecord]:
         """Return what a key is now."""
         ...
 
@@ -119,13 +119,13 @@ class QuorumFeed:
         size = 0
         deleted = self._deleted() if self._refused else None
         for slot, keys in deleted or self._waiting():
-            tenure = primary.tenures.get(slot)
-            # What is left of a former tenure was never acknowledged: told while the slot is taken over, it could win by its stamp.
-            if tenure is None or tenure.phase not in SETTLED or node_id not in tenure.acting.nodes:
+            epoch = primary.epochs.get(slot)
+            # What is left of a former epoch was never acknowledged: told while the slot is taken over, it could win by its stamp.
+            if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 continue
             first, before = len(records), size
             for key in keys:
-                change, record = primary.told(slot, key, tenure)
+                change, record = primary.told(slot, key, epoch)
                 if self._acknowledged.held or len(record.value) >= AMENDED_VALUE_MIN_BYTES:
                     record = self._shortened(change, record)
                 more = len(key) + len(record.value) + RECORD_BYTES
@@ -199,7 +199,7 @@ class QuorumFeed:
             if stamp < change.stamp:
                 # It lacks what the change was made of.
                 self._again((change,))
-            elif primary.in_step.is_in(change.slot, change.tenure):
+            elif primary.in_step.is_in(change.slot, change.epoch):
                 primary.held_later(self._node_id, change, stamp)
         primary.acknowledged(
             self._node_id, [each for place, each in enumerate(changes) if place not in later] if later else changes
@@ -208,5 +208,5 @@ class QuorumFeed:
     def _again(self, changes: Iterable[Told]) -> None:
         for change in changes:
             self._acknowledged.forget("", change.key)
-            if self._primary.in_step.is_in(change.slot, change.tenure):
+            if self._primary.in_step.is_in(change.slot, change.epoch):
                 self.add(change.slot, {change.key: COPIED})

@@ -30,14 +30,14 @@ class Keeping(Protocol):
         ...
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Return how level a store was by slot when this node stopped; nothing where not all is there that it acknowledged.
+        """Return the synced epochs of a store by slot when this node stopped; nothing where not all is there that it acknowledged.
 
         ``created`` is the entry that made the store.
         """
         ...
 
     def keep(self, store: str, levels: SlotViews) -> None:
-        """Keep how level a store is from now on."""
+        """Keep the synced epochs of a store from now on."""
         ...
 
 

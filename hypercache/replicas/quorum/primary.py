@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import QUORUM_EXPIRE_COUNT
 from hypercache.replicas.quorum.comparing import Comparing
+from hypercache.replicas.quorum.epochs import Epochs
 from hypercache.replicas.quorum.feed import QuorumFeed, Told
 from hypercache.replicas.quorum.own_copy import OwnCopy
 from hypercache.replicas.quorum.records import rewrite, stamp_of, told
 from hypercache.replicas.quorum.syncing import Syncing
 from hypercache.replicas.quorum.taking import Taking
-from hypercache.replicas.quorum.tenures import Tenures
 from hypercache.replication.outbox import COPIED
 from hypercache.replication.quorum import PendingWrites
 from hypercache.replication.records import stamp_in
-from hypercache.replication.takeover import SETTLED, Confirm, Pause, Phase, Probe, Serve, Settle, Take, Tenure
+from hypercache.replication.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Serve, Settle, Take
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import QuorumRecord
 
     Release = Callable[[str | None], None]
-    Hear = Callable[[Tenure], list[Effect]]
+    Hear = Callable[[Epoch], list[Effect]]
 
 UNKNOWN: Final = "UNKNOWN no majority of the key's replicas has confirmed the write in time; it may or may not have happened"
 TRYAGAIN: Final = "TRYAGAIN the latest change of the key is not with a majority of its replicas yet"
@@ -55,8 +55,8 @@ class QuorumPrimary:
     Attributes:
         own_id: this node.
         store: as given.
-        in_step: the tenures of the slots that this node is the primary of.
-        tenures: the same by slot; not to be changed.
+        in_step: the epochs of the slots that this node is the primary of.
+        epochs: the same by slot; not to be changed.
         pending: which changes wait for a majority, and who waits for them.
         owned: 1 for each slot that is served here, as far as the slot goes. It is changed in place.
         unserved: 1 for each slot that this node is the primary of and does not serve. It is changed in place.
@@ -67,8 +67,8 @@ class QuorumPrimary:
     def __init__(self, node: QuorumNode, store: Store, levels: SlotViews, *, outbox_max: int) -> None:
         self.own_id = node.own_id
         self.store = store
-        self.in_step = Tenures()
-        self.tenures = self.in_step.by_slot
+        self.in_step = Epochs()
+        self.epochs = self.in_step.by_slot
         self.pending = PendingWrites(node.own_id)
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)
@@ -83,8 +83,8 @@ class QuorumPrimary:
         self._feeds: dict[int, QuorumFeed] = {}
         # While all feeds are sent: what one was told of a key, for the others.
         self._told: dict[bytes, tuple[Told, QuorumRecord]] = {}
-        # The tenures that want to hear the time, and when.
-        self._restless: dict[Tenure, float] = {}
+        # The epochs that want to hear the time, and when.
+        self._restless: dict[Epoch, float] = {}
 
     # The node, for the parts
 
@@ -109,23 +109,23 @@ class QuorumPrimary:
         """Have what was gathered sent at the end of this turn of the reactor."""
         self._node.stir()
 
-    # Tenures
+    # Epochs
 
     def begin(self, slots: Iterable[int], acting: Acting, *, until: float, former: tuple[int, int] | None) -> None:
-        """Be the primary of slots from now on (`hypercache.replication.takeover.Tenure`)."""
+        """Be the primary of slots from now on (`hypercache.replication.takeover.Epoch`)."""
         by_level: dict[int, list[int]] = {}
         for slot in slots:
             by_level.setdefault(self._levels.level(slot), []).append(slot)
             self.unserved[slot] = 1
         for level, some in by_level.items():
-            tenure = Tenure(self.own_id, acting, level=level, until=until, now=self.now(), former=former)
-            self.in_step.begin(tenure, some)
-            self._restless[tenure] = tenure.due
-            self._do(tenure, tenure.start())
+            epoch = Epoch(self.own_id, acting, level=level, until=until, now=self.now(), former=former)
+            self.in_step.begin(epoch, some)
+            self._restless[epoch] = epoch.due
+            self._do(epoch, epoch.start())
 
-    def go_on(self, tenure: Tenure, slots: Collection[int], acting: Acting) -> None:
-        """Go on as the primary of slots, which share a tenure, under other lists, or in another view."""
-        part = self._part(tenure, slots)
+    def go_on(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
+        """Go on as the primary of slots, which share an epoch, under other lists, or in another view."""
+        part = self._part(epoch, slots)
         self._restless[part] = part.due
         self._do(part, part.changed(acting))
         self._recount(slots)
@@ -135,8 +135,8 @@ class QuorumPrimary:
         gone = set(slots)
         if not gone:
             return
-        for tenure in self.in_step.end(gone):
-            self._restless.pop(tenure, None)
+        for epoch in self.in_step.end(gone):
+            self._restless.pop(epoch, None)
         for slot in gone:
             self.owned[slot] = self.unserved[slot] = 0
         self.comparing.forget(gone)
@@ -145,82 +145,82 @@ class QuorumPrimary:
         for slot in gone:
             self._fail(self.pending.close(slot))
 
-    def heard(self, tenure: Tenure, slots: Collection[int], hear: Hear) -> None:
-        """Take what was heard of slots that share a tenure; where others count by then, some may have waited for that.
+    def heard(self, epoch: Epoch, slots: Collection[int], hear: Hear) -> None:
+        """Take what was heard of slots that share an epoch; where others count by then, some may have waited for that.
 
         Args:
-            tenure: the one that they have.
+            epoch: the one that they have.
             slots: the slots.
-            hear: tells it to the tenure that it is given, and returns what that makes of it.
+            hear: tells it to the epoch that it is given, and returns what that makes of it.
         """
-        part = self._part(tenure, slots)
+        part = self._part(epoch, slots)
         counted = len(part.quorum.level), part.quorum.planned
         self._do(part, hear(part))
         if (len(part.quorum.level), part.quorum.planned) != counted:
             self._restless[part] = part.due
             self._recount(slots)
 
-    def _part(self, tenure: Tenure, slots: Collection[int]) -> Tenure:
-        """Return a tenure that these slots share with no others."""
-        part = self.in_step.part(tenure, slots)
-        if part is not tenure:
+    def _part(self, epoch: Epoch, slots: Collection[int]) -> Epoch:
+        """Return an epoch that these slots share with no others."""
+        part = self.in_step.part(epoch, slots)
+        if part is not epoch:
             self.pending.move(slots, part.quorum)
-            if tenure in self._restless:
-                self._restless[part] = self._restless[tenure]
+            if epoch in self._restless:
+                self._restless[part] = self._restless[epoch]
         return part
 
-    def _do(self, tenure: Tenure, effects: Iterable[Effect]) -> None:
-        """Do what a tenure wants to be done, for all its slots."""
-        slots = self.in_step.slots_of(tenure)
+    def _do(self, epoch: Epoch, effects: Iterable[Effect]) -> None:
+        """Do what an epoch wants to be done, for all its slots."""
+        slots = self.in_step.slots_of(epoch)
         for effect in effects:
             if isinstance(effect, Probe):
-                self.comparing.probe(slots, tenure, effect)
+                self.comparing.probe(slots, epoch, effect)
             elif isinstance(effect, Take):
                 self.taking.add(slots, effect)
                 self.stir()
             elif isinstance(effect, Settle):
                 for slot in slots:
-                    self._levels.reach(slot, tenure.acting.tenure)
-                self._own.then([("settled", slot) for slot in slots], partial(self._settled, tenure))
+                    self._levels.reach(slot, epoch.acting.epoch)
+                self._own.then([("settled", slot) for slot in slots], partial(self._settled, epoch))
                 self.stir()
             elif isinstance(effect, Serve):
                 self.takeovers += len(slots)
                 for slot in slots:
-                    self.pending.open(slot, tenure.quorum)
+                    self.pending.open(slot, epoch.quorum)
             elif isinstance(effect, Confirm) and effect.node == self.own_id:
-                self._own.then([("confirmed", slot) for slot in slots], partial(self._confirmed, tenure))
+                self._own.then([("confirmed", slot) for slot in slots], partial(self._confirmed, epoch))
                 self.stir()
             elif isinstance(effect, Confirm):
-                self.comparing.confirm(slots, tenure, effect.node)
+                self.comparing.confirm(slots, epoch, effect.node)
             else:
-                # `Pause` is seen by `Tenure.serves`, `Ready` by `Tenure.ready`.
-                assert isinstance(effect, Pause) or tenure.ready
-        serves = tenure.serves
+                # `Pause` is seen by `Epoch.serves`, `Ready` by `Epoch.ready`.
+                assert isinstance(effect, Pause) or epoch.ready
+        serves = epoch.serves
         if self.owned[next(iter(slots))] != serves:
             for slot in slots:
                 self.owned[slot], self.unserved[slot] = serves, not serves
-        if tenure in self._restless:
-            self._restless[tenure] = tenure.due
+        if epoch in self._restless:
+            self._restless[epoch] = epoch.due
 
-    def _settled(self, tenure: Tenure, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.in_step.sorted_still({slot: tenure for _, slot in about}).items():
-            self.heard(part, slots, lambda each: each.heard(self.own_id, each.acting.tenure))
+    def _settled(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
+        for part, slots in self.in_step.sorted_still({slot: epoch for _, slot in about}).items():
+            self.heard(part, slots, lambda each: each.heard(self.own_id, each.acting.epoch))
 
-    def _confirmed(self, tenure: Tenure, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.in_step.sorted_still({slot: tenure for _, slot in about}).items():
+    def _confirmed(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
+        for part, slots in self.in_step.sorted_still({slot: epoch for _, slot in about}).items():
             self.heard(part, slots, lambda each: each.confirmed(self.own_id))
 
     def lost(self, node_id: int) -> None:
         """Note that a node has started anew: what it had acknowledged proves nothing of what it holds."""
-        for tenure, slots in list(self.in_step.items()):
-            if node_id in tenure.acting.nodes:
-                self.heard(tenure, slots, lambda each: each.heard(node_id, 0))
+        for epoch, slots in list(self.in_step.items()):
+            if node_id in epoch.acting.nodes:
+                self.heard(epoch, slots, lambda each: each.heard(node_id, 0))
         self.comparing.lost(node_id)
         self.syncing.lost(node_id)
 
     def met(self, node_id: int) -> None:
         """Note that a node can be reached again."""
-        self._restless.update((tenure, tenure.due) for tenure, _ in self.in_step.items() if node_id in tenure.acting.nodes)
+        self._restless.update((epoch, epoch.due) for epoch, _ in self.in_step.items() if node_id in epoch.acting.nodes)
         feed = self._feeds.get(node_id)
         if feed is not None:
             feed.retry_at = 0.0
@@ -228,23 +228,23 @@ class QuorumPrimary:
         self.stir()
 
     def _shared_with(self, node_id: int) -> list[int]:
-        return [slot for tenure, slots in self.in_step.items() if node_id in tenure.acting.nodes for slot in slots]
+        return [slot for epoch, slots in self.in_step.items() if node_id in epoch.acting.nodes for slot in slots]
 
     def unready(self, *, lost: bool) -> int:
         """Return how many slots keep the pending plan from becoming active; ``lost``: what is not served does not count."""
         return sum(
             len(slots)
-            for tenure, slots in self.in_step.items()
-            if tenure.acting.planned and tenure.ready != tenure.acting.view and (tenure.serves or not lost)
+            for epoch, slots in self.in_step.items()
+            if epoch.acting.planned and epoch.ready != epoch.acting.view and (epoch.serves or not lost)
         )
 
     def refusal(self, slot: int) -> str:
         """Return the error line for a slot that is not served and will not be by itself; empty where it may be soon."""
-        tenure = self.tenures.get(slot)
-        forgotten = tenure.forgotten if tenure is not None else 0
-        if tenure is None or not forgotten:
+        epoch = self.epochs.get(slot)
+        forgotten = epoch.forgotten if epoch is not None else 0
+        if epoch is None or not forgotten:
             return ""
-        return FORGOTTEN.format(count=forgotten, all=len(tenure.acting.active), slot=slot, store=self.store.name)
+        return FORGOTTEN.format(count=forgotten, all=len(epoch.acting.active), slot=slot, store=self.store.name)
 
     # Time
 
@@ -254,10 +254,10 @@ class QuorumPrimary:
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
         store.expire_parts(QUORUM_EXPIRE_COUNT)
-        for tenure in [tenure for tenure, due in self._restless.items() if due <= now]:
-            self._do(tenure, tenure.tick(now))
-            if self._is_quiet(tenure):
-                del self._restless[tenure]
+        for epoch in [epoch for epoch, due in self._restless.items() if due <= now]:
+            self._do(epoch, epoch.tick(now))
+            if self._is_quiet(epoch):
+                del self._restless[epoch]
         self.comparing.tick(now)
         self._fail(self.pending.overdue(now))
         for node_id, feed in self._feeds.items():
@@ -265,11 +265,11 @@ class QuorumPrimary:
                 feed.overflowed = False
                 self.comparing.sweep(node_id, self._shared_with(node_id))
 
-    def _is_quiet(self, tenure: Tenure) -> bool:
-        """Whether time changes nothing: it serves, the plan is seen to, and who is not level is away."""
-        if tenure.phase is not Phase.SERVING or (tenure.acting.planned and not tenure.ready):
+    def _is_quiet(self, epoch: Epoch) -> bool:
+        """Whether time changes nothing: it serves, the plan is seen to, and who is not in sync is away."""
+        if epoch.phase is not Phase.SERVING or (epoch.acting.planned and not epoch.ready):
             return False
-        return not any(self.is_linked(node_id) for node_id in tenure.acting.nodes if node_id not in tenure.quorum.level)
+        return not any(self.is_linked(node_id) for node_id in epoch.acting.nodes if node_id not in epoch.quorum.level)
 
     def send(self) -> None:
         """Send what was gathered in this turn of the reactor."""
@@ -283,82 +283,82 @@ class QuorumPrimary:
         finally:
             self._told.clear()
 
-    def told(self, slot: int, key: bytes, tenure: Tenure) -> tuple[Told, QuorumRecord]:
+    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[Told, QuorumRecord]:
         """Return what a key is now, for a feed that is being sent."""
         found = self._told.get(key)
         if found is None:
             record = told(self.store, key)
-            found = self._told[key] = Told(slot, key, stamp_in(record), tenure), record
+            found = self._told[key] = Told(slot, key, stamp_in(record), epoch), record
         return found
 
     # Changes
 
     def changed(self, keys: Iterable[bytes]) -> None:
         """Have the others told what has changed here, and wait for a majority."""
-        store, tenures = self.store, self.tenures
+        store, epochs = self.store, self.epochs
         for key in keys:
             slot = slot_of(key)
-            tenure = tenures.get(slot)
-            if tenure is None or tenure.phase not in SETTLED:
+            epoch = epochs.get(slot)
+            if epoch is None or epoch.phase not in SETTLED:
                 continue
             stamp = stamp_of(store, key)
             if not stamp:
                 # It is gone without a trace, which the others could not be told.
                 stamp = store.next_stamp()
                 store.apply_delete(key, stamp)
-            if tenure.serves:
-                self._write(slot, key, stamp, tenure)
-            self._tell_all(slot, key, tenure)
+            if epoch.serves:
+                self._write(slot, key, stamp, epoch)
+            self._tell_all(slot, key, epoch)
         self.stir()
         # At once: what the disk is about to write has it already.
         self._own.wait()
 
-    def _write(self, slot: int, key: bytes, stamp: int, tenure: Tenure) -> None:
+    def _write(self, slot: int, key: bytes, stamp: int, epoch: Epoch) -> None:
         """Wait until a majority of the replicas holds a change; this node is one of them."""
         waits = self._own.waits
         if done := self.pending.write(slot, key, stamp, held=not waits):
             self._release(done)
         if waits:
-            self._own.then((key,), partial(self._holds, Told(slot, key, stamp, tenure)))
+            self._own.then((key,), partial(self._holds, Told(slot, key, stamp, epoch)))
 
     def _holds(self, change: Told, about: object) -> None:
         self.acknowledged(self.own_id, (change,))
 
-    def _tell_all(self, slot: int, key: bytes, tenure: Tenure) -> None:
+    def _tell_all(self, slot: int, key: bytes, epoch: Epoch) -> None:
         keys = {key: COPIED}
-        for node_id in tenure.acting.nodes:
+        for node_id in epoch.acting.nodes:
             if node_id != self.own_id:
                 feed = self._feeds.get(node_id)
                 if feed is None:
                     feed = self._feeds[node_id] = QuorumFeed(node_id, self, self._outbox_max)
                 feed.add(slot, keys)
 
-    def supersede(self, slot: int, tenure: Tenure, key: bytes, above: int) -> None:
+    def supersede(self, slot: int, epoch: Epoch, key: bytes, above: int) -> None:
         """Write what is held here of a key under a stamp that is later than one of another node."""
         store = self.store
         stamp = rewrite(store, key, told(store, key), above)
         if self.pending.is_pending(slot, key):
-            self._write(slot, key, stamp, tenure)
-        self._tell_all(slot, key, tenure)
+            self._write(slot, key, stamp, epoch)
+        self._tell_all(slot, key, epoch)
         self.stir()
 
     def acknowledged(self, node_id: int, changes: Iterable[Told]) -> None:
-        """Note that a node holds changes; those of a former tenure count for nothing."""
+        """Note that a node holds changes; those of a former epoch count for nothing."""
         pending, is_in = self.pending, self.in_step.is_in
         done: list[object] = []
         for change in changes:
             if not pending.count:
                 break
-            if is_in(change.slot, change.tenure):
+            if is_in(change.slot, change.epoch):
                 done += pending.acknowledged(change.slot, change.key, node_id, change.stamp)
         # Last: who is answered may ask something else at once.
         self._release(done)
 
     def held_later(self, node_id: int, change: Told, stamp: int) -> None:
         """Note that a node holds a key under a later stamp: what is held here is written above it."""
-        tenure = self.tenures[change.slot]
-        if stamp > stamp_of(self.store, change.key) and tenure.phase in SETTLED:
-            self.supersede(change.slot, tenure, change.key, stamp)
+        epoch = self.epochs[change.slot]
+        if stamp > stamp_of(self.store, change.key) and epoch.phase in SETTLED:
+            self.supersede(change.slot, epoch, change.key, stamp)
 
     # Answers that wait
 

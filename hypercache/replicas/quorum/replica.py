@@ -52,7 +52,7 @@ _SLACK_SHARE = 8
 
 
 class QuorumReplica:
-    """A node's part as a replica: it holds what primaries write, says how level it is, and pulls what it lacks.
+    """A node's part as a replica: it holds what primaries write, tells its synced epochs, and pulls what it lacks.
 
     Who asks goes by the same ring version as this node does: `hypercache.replicas.quorum.stores` sees to that.
 
@@ -74,25 +74,25 @@ class QuorumReplica:
         self._asking: dict[int, int] = {}
 
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
-        """Say how level slots are, and whether they hold the same as the primary's."""
+        """Say the synced epochs of slots, and whether they hold the same as the primary's."""
         levels, caught_up = self._levels, self.caught_up
         lacking: list[int] = []
         held: dict[tuple[int, bool], list[int]] = {}
         for each in message.slots:
-            slots, theirs, tenure = slots_of_bytes(each.slots), digests_of_bytes(each.digests), each.tenure
+            slots, theirs, epoch = slots_of_bytes(each.slots), digests_of_bytes(each.digests), each.tenure
             if len(slots) != len(theirs) or max(slots, default=0) >= SLOTS:
                 return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "there is no such slot, or not a digest for each")
             for slot, digest, other in zip(slots, digests_of(self._store, slots), theirs, strict=True):
                 equal = digest == other
-                if equal and tenure:
-                    levels.reach(slot, tenure)
+                if equal and epoch:
+                    levels.reach(slot, epoch)
                     caught_up[slot] = 1
                 level = levels.level(slot)
                 if (level, equal) in held:
                     held[level, equal].append(slot)
                 else:
                     held[level, equal] = [slot]
-                if tenure > level or (not equal and (each.repair or (tenure and not caught_up[slot]))):
+                if epoch > level or (not equal and (each.repair or (epoch and not caught_up[slot]))):
                     lacking.append(slot)
         if lacking:
             self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(lacking))
@@ -138,7 +138,7 @@ class QuorumReplica:
         )
 
     def copy(self, message: QuorumPull) -> QuorumRecords:
-        """Give a primary that takes over what is held of slots that are as level as it says."""
+        """Give a primary that takes over what is held of slots whose synced epoch is as it says."""
         theirs = {each.key: joined(each.hlc, each.origin) for each in message.records}
         by_slot: dict[int, dict[bytes, int]] = {}
         for key, stamp in theirs.items():
@@ -191,7 +191,7 @@ class QuorumReplica:
             self._asking[node_id] = self._asking.get(node_id, 0) + 1
             if not self._node.ask(node_id, message, partial(self._pulled, node_id, view, slots)):
                 self._asking[node_id] -= 1
-                # A primary does not ask again of a replica that is level with its tenure.
+                # A primary does not ask again of a replica that is in sync with its epoch.
                 lacking.update(dict.fromkeys(slots))
                 return
 
@@ -199,7 +199,7 @@ class QuorumReplica:
         """Take what the primary has; all of it is here then."""
         self._asking[node_id] -= 1
         if not isinstance(answer, QuorumRecords) or view != self._node.version:
-            # Of two nodes one was ahead. Nobody else would ask for this: the primary counts who is level with its tenure.
+            # Of two nodes one was ahead. Nobody else would ask for this: the primary counts who is in sync with its epoch.
             self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(asked))
             if view == self._node.version:
                 return
@@ -210,12 +210,12 @@ class QuorumReplica:
                 self._levels.reach(each.slot, each.level)
                 self.caught_up[each.slot] = 1
             if answer.slots:
-                self._tell_level(node_id, QuorumLevel(view, answer.number, self._store.name))
+                self._tell_in_sync(node_id, QuorumLevel(view, answer.number, self._store.name))
                 left = set(asked).difference([each.slot for each in answer.slots])
                 self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(left))
         self._pull(node_id)
 
-    def _tell_level(self, node_id: int, message: QuorumLevel) -> None:
+    def _tell_in_sync(self, node_id: int, message: QuorumLevel) -> None:
         """Tell a primary that all is held, once the disk has it; it asks again where that cannot be."""
 
         def done(durable: bool) -> None:

@@ -44,8 +44,8 @@ class _Lists:
 class QuorumStore:
     """A node's part in a store.
 
-    A tenure is named by the ring version with which its primary began it. Each version gives a slot one primary at most, so no two
-    tenures of a slot have one name; and a later primary's is greater.
+    An epoch is named by the ring version with which its primary began it. Each version gives a slot one primary at most, so no two
+    epochs of a slot have one name; and a later primary's is greater.
 
     Args:
         created: the entry that made it.
@@ -56,7 +56,7 @@ class QuorumStore:
 
     Attributes:
         store, created, replicas, accepted: as given.
-        levels: how level this node's records are.
+        levels: the synced epochs of this node's records.
         primary, replica: what it does as one.
     """
 
@@ -92,14 +92,14 @@ class QuorumStore:
             self.replica.caught_up[slot] = 1
 
     def accept_loss(self, view: View, accepted: int, *, registered: bool) -> None:
-        """Take what is left for all there is: what proves nothing is level with a tenure before any other."""
+        """Take what is left for all there is: what proves nothing is in sync with an epoch before any other."""
         self.accepted = accepted
         if not registered:
             return
         for slot in slots_in(view.has(self.replicas)):
             self.levels.reach(slot, LEFT_OVER)
         primary = self.primary
-        primary.give_up([slot for slot, tenure in primary.tenures.items() if tenure.phase < Phase.SETTLING])
+        primary.give_up([slot for slot, epoch in primary.epochs.items() if epoch.phase < Phase.SETTLING])
 
     def become(
         self,
@@ -126,7 +126,7 @@ class QuorumStore:
         count, version = self.replicas, view.version
         before, self._view = self._view, view
         if registered:
-            # What a start finds is as level as it was, whatever has changed meanwhile: nothing was asked of this node.
+            # What a start finds has the synced epochs that it had, whatever has changed meanwhile: nothing was asked of this node.
             if first:
                 self._forget_levels(view, planned=False)
             elif seen:
@@ -144,7 +144,7 @@ class QuorumStore:
                 self._since[slot] = version
         primary = self.primary
         mine = int.from_bytes(view.owned_by(count)) if registered else 0
-        # What is neither served nor unserved here has no tenure.
+        # What is neither served nor unserved here has no epoch.
         had = int.from_bytes(primary.owned) | int.from_bytes(primary.unserved)
         stays = had & mine & ~changed
         primary.give_up(slots_in(had & ~stays))
@@ -169,16 +169,16 @@ class QuorumStore:
         primary, count = self.primary, self.replicas
         same_lists = before is not None and before.table is view.table and before.pending is view.pending
         lists = _Lists(view, count)
-        for tenure, slots in list(primary.in_step.items()):
-            acting = tenure.acting
+        for epoch, slots in list(primary.in_step.items()):
+            acting = epoch.acting
             if same_lists:
-                primary.go_on(tenure, slots, Acting(view.version, acting.tenure, view.own_id, acting.active, acting.planned))
+                primary.go_on(epoch, slots, Acting(view.version, acting.epoch, view.own_id, acting.active, acting.planned))
                 continue
             sorted_slots: dict[tuple[Replicas, Replicas], list[int]] = {}
             for slot in slots:
                 sorted_slots.setdefault(lists.of(slot), []).append(slot)
             for (active, planned), some in sorted_slots.items():
-                primary.go_on(tenure, some, Acting(view.version, acting.tenure, view.own_id, active, planned))
+                primary.go_on(epoch, some, Acting(view.version, acting.epoch, view.own_id, active, planned))
 
     def _forget_levels(self, view: View, *, planned: bool) -> None:
         """Take note that nothing can be proved of slots that this node holds no more.
@@ -211,7 +211,7 @@ class QuorumStore:
         """Return what is told of it."""
         primary = self.primary
         return {
-            "slots": len(primary.tenures),
+            "slots": len(primary.epochs),
             "serving": sum(primary.owned),
             "pending": primary.pending.count,
             "waiting": primary.pending.waiting,

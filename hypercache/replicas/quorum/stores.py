@@ -120,7 +120,7 @@ class QuorumStores(Sink):
         self._held: list[tuple[float, Any, int, Any, Deferred[Any]]] = []
         # Since when this node reaches too few of those that hold slots with it; None while it reaches enough.
         self._cut_off_since: float | None = None
-        # Since when all nodes of the ring are there and level; None while one is not.
+        # Since when all nodes of the ring are there and in sync; None while one is not.
         self._whole_since: float | None = None
         self._stirred = False
         self._watching = False
@@ -157,8 +157,8 @@ class QuorumStores(Sink):
         ]:
             store = self.stores.pop(name)
             gone.append(store.primary)
-            tenures = store.primary.tenures.items()
-            unsettled[name] = frozenset([slot for slot, tenure in tenures if tenure.phase not in SETTLED])
+            epochs = store.primary.epochs.items()
+            unsettled[name] = frozenset([slot for slot, epoch in epochs if epoch.phase not in SETTLED])
         made = set()
         for name, definition in wanted.items():
             if name not in self.stores and self._open(name, definition, state):
@@ -189,7 +189,7 @@ class QuorumStores(Sink):
             self.opened()
         for primary in gone:
             # Not before: who is answered may ask something else at once.
-            primary.give_up(list(primary.tenures))
+            primary.give_up(list(primary.epochs))
         self._take_held()
         self.stir()
 
@@ -444,7 +444,7 @@ class QuorumStores(Sink):
         """Say whether this node may be a primary: not once it was without the majority of a slot for as long as a lease."""
         return self._cut_off_since is None or self.seconds() - self._cut_off_since < self._lease_seconds
 
-    def is_level(self) -> bool:
+    def is_in_sync(self) -> bool:
         """Say whether this start of the node holds all that it should of what others serve."""
         view = self._ring.committed
         return not any(store.lacking(view) for store in self.stores.values())

@@ -1,4 +1,4 @@
-"""How a primary makes its replicas level: it sends what they lack, and writes above what it does not know (docs/quorum.md)."""
+"""How a primary brings its replicas in sync: it sends what they lack, and writes above what it does not know (docs/quorum.md)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from hypercache.wire.messages import LevelSlot, QuorumRecords
 
 if TYPE_CHECKING:
     from hypercache.replicas.quorum.primary import QuorumPrimary
-    from hypercache.replication.takeover import Tenure
+    from hypercache.replication.takeover import Epoch
     from hypercache.wire.messages import QuorumLevel, QuorumPull
 
 
@@ -26,7 +26,7 @@ class Syncing:
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
         # What a node must hold once it has taken an answer: by the answer's number.
-        self._rounds: OrderedDict[int, tuple[int, dict[int, Tenure], list[Told], frozenset[int]]] = OrderedDict()
+        self._rounds: OrderedDict[int, tuple[int, dict[int, Epoch], list[Told], frozenset[int]]] = OrderedDict()
         self._number = 0
 
     def lost(self, node_id: int) -> None:
@@ -42,17 +42,17 @@ class Syncing:
         for key in theirs:
             by_slot.setdefault(slot_of(key), []).append(key)
         slots, records, pending = [], [], []
-        tenures: dict[int, Tenure] = {}
+        epochs: dict[int, Epoch] = {}
         size = 0
         for each in message.slots:
-            tenure = primary.tenures.get(each.slot)
-            if tenure is None or tenure.phase not in SETTLED or node_id not in tenure.acting.nodes:
+            epoch = primary.epochs.get(each.slot)
+            if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 continue
             if size > QUORUM_PULL_BYTES:
                 break
             for key in by_slot.get(each.slot, ()):
                 if theirs[key] > stamp_of(store, key):
-                    primary.supersede(each.slot, tenure, key, theirs[key])
+                    primary.supersede(each.slot, epoch, key, theirs[key])
             for key in store.slot_keys(each.slot):
                 stamp = stamp_of(store, key)
                 if theirs.get(key, 0) < stamp:
@@ -60,12 +60,12 @@ class Syncing:
                     size += len(key) + len(record.value) + RECORD_BYTES
                     records.append(record)
                 if primary.pending.is_pending(each.slot, key):
-                    pending.append(Told(each.slot, key, stamp, tenure))
-            tenures[each.slot] = tenure
-            slots.append(LevelSlot(each.slot, tenure.acting.tenure))
+                    pending.append(Told(each.slot, key, stamp, epoch))
+            epochs[each.slot] = epoch
+            slots.append(LevelSlot(each.slot, epoch.acting.epoch))
         self._number += 1
-        confirming = frozenset(slot for slot in tenures if primary.comparing.is_confirming(slot, node_id))
-        self._rounds[self._number] = node_id, tenures, pending, confirming
+        confirming = frozenset(slot for slot in epochs if primary.comparing.is_confirming(slot, node_id))
+        self._rounds[self._number] = node_id, epochs, pending, confirming
         if len(self._rounds) > SLOTS:
             # Answers that were lost; whoever got none asks again.
             self._rounds.popitem(last=False)
@@ -77,8 +77,8 @@ class Syncing:
         if owed is None or owed[0] != node_id:
             return
         primary = self._primary
-        _, tenures, pending, confirming = owed
-        for tenure, slots in primary.in_step.sorted_still(tenures).items():
-            primary.heard(tenure, slots, lambda each: each.heard(node_id, each.acting.tenure))
+        _, epochs, pending, confirming = owed
+        for epoch, slots in primary.in_step.sorted_still(epochs).items():
+            primary.heard(epoch, slots, lambda each: each.heard(node_id, each.acting.epoch))
             primary.comparing.confirmed(confirming.intersection(slots), node_id)
         primary.acknowledged(node_id, pending)

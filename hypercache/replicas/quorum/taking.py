@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.replicas.quorum.primary import QuorumPrimary
-    from hypercache.replication.takeover import Take, Tenure
+    from hypercache.replication.takeover import Epoch, Take
     from hypercache.wire import Message
 
 _LATER: Final = 1
@@ -77,16 +77,16 @@ class Taking:
             asked = {slot: waiting.pop(slot) for slot in chosen}
             slots = tuple([LevelSlot(slot, effect.level) for slot, effect in asked.items()])
             message = QuorumPull(primary.view, _WHOLE if whole else _LATER, primary.store.name, slots, self._known(asked))
-            tenures = {slot: primary.tenures[slot] for slot in chosen}
+            epochs = {slot: primary.epochs[slot] for slot in chosen}
             self._asking[node_id] = self._asking.get(node_id, 0) + 1
-            if not primary.ask(node_id, message, partial(self._taken, node_id, primary.view, asked, tenures)):
+            if not primary.ask(node_id, message, partial(self._taken, node_id, primary.view, asked, epochs)):
                 self._asking[node_id] -= 1
-                # The tenures ask others when they have waited for long enough.
+                # The epochs ask others when they have waited for long enough.
                 waiting.clear()
         if not waiting:
             del self._to_ask[node_id]
 
-    def _taken(self, node_id: int, view: int, asked: dict[int, Take], tenures: dict[int, Tenure], answer: Message | None) -> None:
+    def _taken(self, node_id: int, view: int, asked: dict[int, Take], epochs: dict[int, Epoch], answer: Message | None) -> None:
         primary = self._primary
         self._asking[node_id] -= 1
         if isinstance(answer, QuorumRecords) and view == primary.view:
@@ -94,22 +94,22 @@ class Taking:
                 each.slot
                 for each in answer.slots
                 if each.slot in asked
-                and primary.in_step.is_in(each.slot, tenures[each.slot])
+                and primary.in_step.is_in(each.slot, epochs[each.slot])
                 and self._takes.get(each.slot) is asked[each.slot]
-                and primary.tenures[each.slot].phase is Phase.TAKING
+                and primary.epochs[each.slot].phase is Phase.TAKING
             }
             for record in answer.records:
                 slot = slot_of(record.key)
                 if slot in current:
                     self._adopt(record, slot, asked[slot])
-            for tenure, slots in primary.in_step.sorted(current).items():
-                primary.heard(tenure, slots, lambda each: each.taken(node_id, primary.now()))
+            for epoch, slots in primary.in_step.sorted(current).items():
+                primary.heard(epoch, slots, lambda each: each.taken(node_id, primary.now()))
             for slot in current.intersection(self._rewritten):
-                if slot not in primary.tenures or primary.tenures[slot].phase is not Phase.TAKING:
+                if slot not in primary.epochs or primary.epochs[slot].phase is not Phase.TAKING:
                     del self._rewritten[slot]
             answered = {each.slot for each in answer.slots}
             if answered:
-                rest = {slot: effect for slot, effect in asked.items() if slot not in answered and slot in primary.tenures}
+                rest = {slot: effect for slot, effect in asked.items() if slot not in answered and slot in primary.epochs}
                 self._to_ask.setdefault(node_id, {}).update(rest)
         primary.stir()
 

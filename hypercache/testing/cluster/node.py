@@ -78,7 +78,7 @@ class SimulatedNode:
         who: Any = identity
         self.sharing = Sharing(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
-        control.plan_figures, control.is_level = self.sharing.plan_figures, self.sharing.is_level
+        control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
         control.left = lambda: host.hand(world.let_go, host)
         applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))

@@ -68,7 +68,7 @@ class _Run:
         """Let things happen, put all right, and look at what came of it. Raises InvariantError where a promise broke."""
         world = self.world
         world.start()
-        # Everybody is linked, and has found everybody level.
+        # Everybody is linked, and has found everybody in sync.
         world.clock.advance(_LOOK_SECONDS)
         self.load.start()
         self._nemesis.start()
@@ -77,7 +77,7 @@ class _Run:
         self.load.stop()
         # What is moving goes on; what is quiet is counted from its end.
         self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
-        self._wait(self._is_level, QUIET_SECONDS, "the replicas are not level")
+        self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
         self._hold_against_what_was_seen()
         self._ask_everybody()
 
@@ -108,8 +108,8 @@ class _Run:
         if state.plan is not None:
             return f"a plan is under way: {state.plan.reason}"
         for node_id, member in state.members.items():
-            if member.state is not MemberState.UP or not (member.is_level or not state.in_ring(node_id)):
-                return f"node {node_id} is {member.state}, {'' if member.is_level else 'not '}level"
+            if member.state is not MemberState.UP or not (member.is_in_sync or not state.in_ring(node_id)):
+                return f"node {node_id} is {member.state}, {'' if member.is_in_sync else 'not '}in sync"
             if bool(member.vnodes) is not state.in_ring(node_id):
                 return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
         for host in world.hosts.values():
@@ -117,7 +117,7 @@ class _Run:
                 return f"node {host.number} has not heard of all that was agreed on"
         return ""
 
-    def _is_level(self) -> str:
+    def _is_in_sync(self) -> str:
         """Say what is not the same where it should be."""
         world = self.world
         table = world.table()

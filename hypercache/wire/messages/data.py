@@ -60,8 +60,8 @@ class SlotDigest(Message, frozen=True, gc=False):
 class DigestRequest(Message, frozen=True, gc=False):
     """Asks which of these slots of a store the receiver holds otherwise than the sender; answered by DigestResponse.
 
-    A stamp with it says that all holders were level up to it: the receiver may forget what was deleted until then in slots that are
-    the same in both.
+    A stamp with it says that all holders were in sync up to it: the receiver may forget what was deleted until then in slots that
+    are the same in both.
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x22, 0x23, True

@@ -31,14 +31,14 @@ class ComparedSlots(Message, frozen=True, gc=False):
     """What the primary of slots of a `quorum` store holds of them."""
 
     PARTS = (u64("tenure"), flag("repair"), length("slots", 4), length("digests", 4), blob("slots"), blob("digests"))
-    tenure: int  # the tenure that this is level with; 0 while the primary has yet to take them over
-    repair: bool  # whether the receiver is to pull what differs, however level it is
+    tenure: int  # the epoch that this is in sync with; 0 while the primary has yet to take them over
+    repair: bool  # whether the receiver is to pull what differs, whatever its synced epoch
     slots: bytes  # the slots, u16 each
     digests: bytes  # the digest of each, u64
 
 
 class QuorumCompare(Message, frozen=True, gc=False):
-    """Asks a replica of slots of a `quorum` store how level it is, and whether it holds the same; answered by QuorumCompared."""
+    """Asks a replica of `quorum` slots for its synced epochs, and whether it holds the same; answered by QuorumCompared."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x69, 0x6A, True
     PARTS = (length("store", 1), u64("view"), count("slots", 2), text("store"), entries("slots", ComparedSlots))
@@ -48,7 +48,7 @@ class QuorumCompare(Message, frozen=True, gc=False):
 
 
 class HeldSlots(Message, frozen=True, gc=False):
-    """How level a replica is with slots, u16 each, and whether it holds the same of them as the asker did."""
+    """A replica's synced epoch of slots, u16 each, and whether it holds the same of them as the asker did."""
 
     PARTS = (u64("level"), flag("equal"), length("slots", 4), blob("slots"))
     level: int
@@ -65,7 +65,7 @@ class QuorumCompared(Message, frozen=True, gc=False):
 
 
 class LevelSlot(Message, frozen=True, gc=False):
-    """A slot, and the tenure that what is held of it is level with."""
+    """A slot, and the epoch that what is held of it is in sync with."""
 
     PARTS = (u16("slot"), u64("level"))
     slot: int
@@ -123,7 +123,7 @@ class QuorumPull(Message, frozen=True, gc=False):
     # 0 a replica asks the primary; 1 a primary that takes over asks for what is later at a replica, 2 for all that differs.
     kind: int
     store: str
-    slots: tuple[LevelSlot, ...]  # the slots; with kind 1 or 2 how level the receiver must be with each
+    slots: tuple[LevelSlot, ...]  # the slots; with kind 1 or 2 the synced epoch that the receiver must have of each
     records: tuple[KnownKey, ...]  # what the sender holds of them
 
 
@@ -133,7 +133,7 @@ class QuorumRecords(Message, frozen=True, gc=False):
     TYPE = 0x6C
     PARTS = (u64("number"), count("slots", 2), count("records", 4), entries("slots", LevelSlot), entries("records", QuorumRecord))
     number: int  # names this answer, for QuorumLevel; 0 where none is wanted
-    slots: tuple[LevelSlot, ...]  # those that are answered in full, with the tenure that the sender is level with
+    slots: tuple[LevelSlot, ...]  # those that are answered in full, with the epoch that the sender is in sync with
     records: tuple[QuorumRecord, ...]  # what differs in them
 
 

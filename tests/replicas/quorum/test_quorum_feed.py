@@ -11,7 +11,7 @@ from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT
 from hypercache.replicas.quorum.feed import QuorumFeed, Told
 from hypercache.replicas.quorum.records import told
 from hypercache.replication.outbox import COPIED
-from hypercache.replication.takeover import SETTLED, Phase, Tenure
+from hypercache.replication.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.views import Acting
 from hypercache.slots import slot_of
 from hypercache.testing.dataplane import simulate_data
@@ -19,19 +19,19 @@ from tests.resp.exchange import EngineClient
 
 
 @pytest.mark.parametrize("phase", list(Phase))
-def test_what_waits_from_a_former_tenure_is_not_told_before_the_slot_is_taken_over(phase: Phase) -> None:
+def test_what_waits_from_a_former_epoch_is_not_told_before_the_slot_is_taken_over(phase: Phase) -> None:
     store = EngineClient().session.store
     store.put(b"key", b"never acknowledged")
-    tenure = Tenure(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
-    tenure.phase = phase
+    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
+    epoch.phase = phase
     sent: list[Any] = []
 
     def ask(node_id: int, message: Any, sink: Any) -> bool:
         sent.extend(record.key for record in message.records)
         return True
 
-    primary: Any = SimpleNamespace(tenures={slot_of(b"key"): tenure}, store=store, view=6, ask=ask)
-    primary.told = lambda slot, key, tenure: (Told(slot, key, 1, tenure), told(store, key))
+    primary: Any = SimpleNamespace(epochs={slot_of(b"key"): epoch}, store=store, view=6, ask=ask)
+    primary.told = lambda slot, key, epoch: (Told(slot, key, 1, epoch), told(store, key))
     feed = QuorumFeed(2, primary, limit=10)
     feed.add(slot_of(b"key"), {b"key": COPIED})
     feed.send(0.0)
@@ -45,12 +45,12 @@ def test_a_primary_that_returns_brings_back_no_write_that_others_have_overwritte
 def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
     """Return the keys of each message that tells of these records."""
     store = EngineClient().session.store
-    tenure = Tenure(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
-    tenure.phase = Phase.SERVING
+    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
+    epoch.phase = Phase.SERVING
     sent: list[list[bytes]] = []
-    primary: Any = SimpleNamespace(tenures=dict.fromkeys(map(slot_of, values), tenure), store=store, view=6)
+    primary: Any = SimpleNamespace(epochs=dict.fromkeys(map(slot_of, values), epoch), store=store, view=6)
     primary.ask = lambda node_id, message, sink: not sent.append([record.key for record in message.records])
-    primary.told = lambda slot, key, tenure: (Told(slot, key, 1, tenure), told(store, key))
+    primary.told = lambda slot, key, epoch: (Told(slot, key, 1, epoch), told(store, key))
     feed = QuorumFeed(2, primary, limit=10_000)
     for key, value in values.items():
         store.put(key, value)

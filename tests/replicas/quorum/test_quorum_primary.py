@@ -130,7 +130,7 @@ def test_a_slot_that_hears_something_else_goes_its_own_way() -> None:
     assert "2 of the 3 replicas of hash slot 7 " in primary.refusal(7)
     assert primary.refusal(8) == ""
     primary.give_up([7, 8])
-    assert primary.tenures.keys() == set(SLOTS) - {7, 8}
+    assert primary.epochs.keys() == set(SLOTS) - {7, 8}
     assert not any((primary.owned[7], primary.unserved[7], primary.owned[8], primary.unserved[8]))
 
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 KEY = b"key"
 SLOT = slot_of(KEY)
 PRIMARY = 2
-TENURE = 5
+EPOCH = 5
 
 
 class Node:
@@ -67,13 +67,13 @@ class Lacking:
         keyspace = Keyspace(origin=1, rng=random.Random(1))
         self.store = keyspace.stores["default"]
         self.replica = QuorumReplica(node, keyspace, self.store, SlotViews())
-        compared = ComparedSlots(TENURE, False, slots_as_bytes([SLOT]), digests_as_bytes([1]))
+        compared = ComparedSlots(EPOCH, False, slots_as_bytes([SLOT]), digests_as_bytes([1]))
         self.replica.compare(PRIMARY, QuorumCompare(self.node.version, "default", (compared,)))
 
     def answer(self, answer: Any = None) -> None:
         """Answer the oldest question; with the record by default."""
         _, sink = self.node.asked.pop(0)
-        sink(answer or QuorumRecords(1, (LevelSlot(SLOT, TENURE),), (QuorumRecord(0, 1 << 16, PRIMARY, 0, KEY, b"v"),)))
+        sink(answer or QuorumRecords(1, (LevelSlot(SLOT, EPOCH),), (QuorumRecord(0, 1 << 16, PRIMARY, 0, KEY, b"v"),)))
 
 
 def test_an_answer_by_a_former_version_of_the_ring_is_asked_for_again() -> None:

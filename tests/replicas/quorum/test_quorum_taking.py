@@ -54,7 +54,7 @@ def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
         replica = replicas[node_id]
         sink(replica.compare(1, message) if isinstance(message, QuorumCompare) else replica.copy(message))
         primary.send()
-    assert primary.tenures[SLOT].phase is Phase.WAITING
+    assert primary.epochs[SLOT].phase is Phase.WAITING
     return primary.store.peek(KEY)
 
 

@@ -122,9 +122,9 @@ def test_a_leader_that_starts_again_says_so_itself(host: str) -> None:
     proposed = one.driver.raft.log.last_index
     net.until(lambda: 1 in one.state.members and one.state.members[1].boot == 2)
     assert one.state.members[1].address == f"{host}:7379"
-    # An entry of its term, one that says it has started, one that it is level; nothing of what it had not applied yet.
+    # An entry of its term, one that says it has started, one that it is in sync; nothing of what it had not applied yet.
     net.run(3)
-    assert one.state.members[1].is_level
+    assert one.state.members[1].is_in_sync
     assert one.driver.raft.log.last_index == proposed + 3
 
 
