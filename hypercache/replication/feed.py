@@ -416,7 +416,7 @@ class Feed:
             sent.owed.answered(taken=False)
             if sent.owed in self._owed:
                 self._owed.remove(sent.owed)
-        elif sent.operation in (_EXPIRE, AMEND, SET_KEPT):
+        elif sent.operation in (_EXPIRE, AMEND) or (sent.operation == SET_KEPT and not is_full(answer)):
             # Most likely the peer does not hold what the message refers to: it gets the whole.
             self.changed(sent.store, {sent.key: Change(0, sent.change.stamp, sent.change.floor)})
         elif answer is None or _is_retryable(answer):

@@ -16,8 +16,8 @@ NO_STAMP: Final = 1 << 128
 class SetAside:
     """Knows them by their numbers, and says when they are due.
 
-    The fault may pass soon (one server of a Redis cluster fails over) or never (a value is too long): the pause doubles while
-    refusals go on, and is short again once a round is taken.
+    The fault may pass soon (one server of a Redis cluster fails over) or never (a value is too long): one pause for all doubles
+    while refusals go on. It is short again where a round is taken and more wait, and when nothing was due for the longest pause.
     """
 
     def __init__(self, bring_again: Callable[[list[int]], None], *, clock: Any) -> None:

@@ -340,6 +340,20 @@ def test_what_is_put_off_waits_longer_each_time_and_is_sent_as_it_is_then() -> N
     assert source.feed.retry_at_ms == 0
 
 
+@pytest.mark.parametrize(("answer", "at_once"), [(LATER, [b"v" * LONG]), (FULL, [])])
+def test_a_value_whose_reference_is_refused_is_sent_at_once_unless_room_must_be_made_first(
+    answer: Any, at_once: list[bytes]
+) -> None:
+    source = Source()
+    references = [b"reference"]
+    source.feed.framer.reference_to = lambda value: references.pop() if references else None
+    source.store.put(b"k", b"v" * LONG)
+    assert [each[:3] for each in source.produce()] == [(Operation.SET_KEPT, b"k", b"reference")]
+    source.answer(1, answer)
+    assert [each[2] for each in source.produce()] == at_once
+    assert bool(source.feed.retry_at_ms) == (answer is FULL)
+
+
 def test_what_a_full_peer_puts_off_is_told_and_sent_again_after_what_makes_room() -> None:
     source = Source()
     told: list[tuple[str, int]] = []
