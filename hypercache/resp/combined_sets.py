@@ -29,10 +29,13 @@ if TYPE_CHECKING:
 _GROUP: Final = "sorted-set"
 
 
+def _or_zero(score: float) -> float:
+    """Return 0 for what is no number, as Redis does: infinity times 0, or plus its opposite."""
+    return 0.0 if isnan(score) else score
+
+
 def _sum(first: float, second: float) -> float:
-    total = first + second
-    # An infinite score and its opposite: Redis has their sum be 0.
-    return 0.0 if isnan(total) else total
+    return _or_zero(first + second)
 
 
 _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
@@ -87,15 +90,15 @@ def _weighted(value: Any, weight: float) -> Scores:
         if weight == 1:
             found: Scores = value
             return found
-        scores = {member: score * weight for member, score in value.items()}
-        return {member: 0.0 if isnan(score) else score for member, score in scores.items()}
+        return {member: score * weight for member, score in value.items()}
     return dict.fromkeys(value, weight)
 
 
 def _union(sources: _Sources) -> Scores:
     found: dict[bytes, float] = {}
     for scores in sorted(sources.scores, key=len):
-        for member, score in scores.items():
+        for member, weighted in scores.items():
+            score = _or_zero(weighted)
             found[member] = sources.aggregate(found[member], score) if member in found else score
     return found
 
@@ -104,7 +107,8 @@ def _intersection(sources: _Sources) -> Scores:
     first, *others = sorted(sources.scores, key=len)
     found: dict[bytes, float] = {}
     for member, score in first.items():
-        total = score
+        # Of the smallest source alone: what is no number in another one makes a sum 0, and is neither least nor most.
+        total = _or_zero(score)
         for scores in others:
             other = scores.get(member)
             if other is None:

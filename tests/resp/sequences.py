@@ -18,10 +18,11 @@ KEYS: Final = (b"K", b"L", b"M", b"N", b"d", b"nokey")
 LEFT_OUT: Final = frozenset(
     b"keys scan randomkey dbsize ttl pttl dump restore object xinfo xpending xautoclaim xclaim move copy sort sort_ro debug memory "
     b"xread xreadgroup flushall flushdb select expire pexpire setex psetex zlexcount zrangebylex zrevrangebylex zremrangebylex "
-    b"pfcount pfadd pfmerge hello".split()
+    b"pfcount pfadd pfmerge hello sscan".split()
 )
 """By texts, a range is undefined where scores differ. Redis keeps in a HyperLogLog what PFCOUNT has counted, and what APPEND and
-its like have damaged there it finds only where it looks; here it is refused at once."""
+its like have damaged there it finds only where it looks; here it is refused at once. Where SSCAN stops is each
+server's own."""
 UNORDERED: Final = frozenset(name for family in FAMILIES.values() for name in family.unordered)
 # A reply of more than these is by chance.
 _DRAWING: Final = frozenset((b"spop", b"srandmember", b"hrandfield", b"zrandmember"))
