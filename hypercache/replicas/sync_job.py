@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from itertools import compress, repeat
+from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
@@ -22,6 +22,7 @@ from hypercache.limits import (
 )
 from hypercache.replicas.shipment import Shipment
 from hypercache.replication.differences import KNOWN_RECORD_BYTES, known_records
+from hypercache.replication.sync import Pulls, batch
 from hypercache.slots import flags_of, slots_in
 from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
@@ -70,11 +71,10 @@ class SyncJob:
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
         # `slots` as a number (`hypercache.slots.slots_in`).
         self._among = 0
-        self._differing: deque[tuple[str, int]] = deque()
-        self._again: list[tuple[str, int]] = []
+        self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
+        self._again: list[tuple[str, tuple[int, ...]]] = []
         self._again_chunks: list[tuple[str, tuple[int, ...]]] = []
         self._asking = 0
-        self._pulling = 0
         # How many slots one pull asks for.
         self._at_once = ANTI_ENTROPY_SLOTS_FIRST_COUNT
         # How many records went to and fro; whether the next step waits for its turn.
@@ -94,7 +94,8 @@ class SyncJob:
 
     def pull(self, places: Iterable[tuple[str, int]]) -> None:
         """Pull these slots: (store, slot) each."""
-        self._differing.extend(places)
+        for name, slot in places:
+            self._pulls.add(name, (slot,))
         self._begin()
 
     def give_up(self) -> None:
@@ -113,10 +114,10 @@ class SyncJob:
         self._timer = None
         if self.over or self._queued:
             return
-        if self._may_compare or self._may_pull:
+        if self._may_compare or self._pulls.is_due:
             self._queued = True
             self._anti_entropy.slices.add(self._step, urgent=self._urgent)
-        elif self._asking or self._pulling:
+        elif self._asking or self._pulls.under_way:
             return
         elif self._again or self._again_chunks:
             self._call_later(self._delay, self._retry)
@@ -126,11 +127,7 @@ class SyncJob:
 
     @property
     def _may_compare(self) -> bool:
-        return bool(self._chunks) and self._asking < _ASKING_MAX and len(self._differing) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
-
-    @property
-    def _may_pull(self) -> bool:
-        return bool(self._differing) and self._pulling < ANTI_ENTROPY_PULLS_COUNT
+        return bool(self._chunks) and self._asking < _ASKING_MAX and len(self._pulls) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
 
     def _step(self) -> int:
         """Ask for one thing; return about how many records were looked at."""
@@ -148,7 +145,8 @@ class SyncJob:
 
     def _retry(self) -> None:
         again, self._again = self._again, []
-        self._differing.extend(again)
+        for name, slots in again:
+            self._pulls.add(name, slots)
         chunks, self._again_chunks = self._again_chunks, []
         self._chunks.extend(chunks)
         self._go_on()
@@ -183,27 +181,17 @@ class SyncJob:
 
     def _ask_digests(self) -> int:
         """Have some slots compared; return how many records they have."""
-        name, slots = self._chunks.popleft()
+        name, due = self._chunks.popleft()
         store = self._anti_entropy.keyspace.stores.get(name)
-        records = count = 0
-        if store is not None:
-            while count < min(len(slots), ANTI_ENTROPY_DIGESTS_COUNT) and records < ANTI_ENTROPY_DIGESTS_RECORDS_COUNT:
-                records += store.count_in_slot(slots[count])
-                count += 1
-        else:
-            count = ANTI_ENTROPY_DIGESTS_COUNT
-        if slots[count:]:
-            self._chunks.appendleft((name, slots[count:]))
-        slots = slots[:count]
+        count_in = store.count_in_slot if store is not None else None
+        slots = tuple(batch(due, ANTI_ENTROPY_DIGESTS_COUNT, ANTI_ENTROPY_DIGESTS_RECORDS_COUNT, count_in))
+        if len(slots) < len(due):
+            self._chunks.appendleft((name, due[len(slots) :]))
         digest_of = self._anti_entropy.digest_of
         digests = tuple([SlotDigest(slot, digest_of(name, slot)) for slot in slots])
         self._asking += 1
-        try:
-            self._ask(DigestRequest(True, name, digests), partial(self._digests_told, name, slots))
-        except HyperCacheError:
-            self._asking -= 1
-            raise
-        return records
+        self._ask(DigestRequest(True, name, digests), partial(self._digests_told, name, slots))
+        return sum(map(count_in, slots)) if count_in is not None else 0
 
     def _digests_told(self, name: str, slots: tuple[int, ...], number: int, answer: Message | RequestError) -> None:
         self._asking -= 1
@@ -211,7 +199,7 @@ class SyncJob:
             return
         if isinstance(answer, DigestResponse):
             if slots:
-                self._differing.extend((name, slot) for slot in compress(slots, answer.slots))
+                self._pulls.add(name, compress(slots, answer.slots))
             else:
                 self._compare_with(name, answer.slots)
         elif isinstance(answer, LinkLostError):
@@ -229,35 +217,22 @@ class SyncJob:
         own = self._anti_entropy.slots_of(name) & self._among
         told = int.from_bytes(theirs) & self._among
         if own != told:
-            self._differing.extend(zip(repeat(name), slots_in(own ^ told), strict=False))
+            self._pulls.add(name, slots_in(own ^ told))
         if own & told:
             self._chunks.append((name, tuple(slots_in(own & told))))
 
     # Slots
 
-    def _next_slots(self) -> tuple[str, tuple[int, ...]]:
-        """Take slots of one store that are about as much together as one pull should bring."""
-        differing = self._differing
-        name = differing[0][0]
-        slots: list[int] = []
-        while differing and len(slots) < self._at_once and differing[0][0] == name:
-            slots.append(differing.popleft()[1])
-        return name, tuple(slots)
-
     def _ask_slots(self) -> int:
         """Say what is held of some slots, and ask for the rest; return how many records are held."""
-        name, slots = self._next_slots()
+        name, due = self._pulls.begin(self._at_once)
+        slots = tuple(due)
         anti_entropy = self._anti_entropy
         link = anti_entropy.replicator.link_to(self.node_id)
         records = known_records(anti_entropy.keyspace.stores.get(name), slots)
         told = link is None or len(records) * KNOWN_RECORD_BYTES + _FIXED_BYTES <= link.longest[SlotPull.TYPE]
         pull = SlotPull(name, tuple(map(PulledSlot, slots)), records if told else ())
-        self._pulling += 1
-        try:
-            self._ask(pull, partial(self._slots_told, name, slots, told))
-        except HyperCacheError:
-            self._pulling -= 1
-            raise
+        self._ask(pull, partial(self._slots_told, name, slots, told))
         return len(records)
 
     def _slots_told(self, name: str, slots: tuple[int, ...], told: bool, number: int, answer: Message | RequestError) -> None:
@@ -299,13 +274,13 @@ class SyncJob:
     def _slots_done(self, name: str, slots: tuple[int, ...], *, in_sync: bool) -> None:
         if self.over:
             return
-        self._pulling -= 1
+        self._pulls.end()
         if in_sync:
             self.pulled += len(slots)
             self._delay = self._delay_first
             self._measure()
         else:
-            self._again.extend((name, slot) for slot in slots)
+            self._again.append((name, slots))
         self._go_on()
 
     def _measure(self) -> None:

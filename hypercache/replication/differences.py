@@ -12,6 +12,7 @@ import xxhash
 
 from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
 from hypercache.replication.stamps import halves, joined
+from hypercache.replication.sync import later
 from hypercache.wire.messages import KnownRecord, WantedRecord
 
 if TYPE_CHECKING:
@@ -71,20 +72,9 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
         told: what the other holds.
         floor: what is at or under this stamp does not exist.
     """
-    left = dict(held)
-    wanted: list[int] = []
-    for each in told:
-        stamp = joined(each.hlc, each.origin)
-        own = left.get(each.key_hash, 0)
-        if own > stamp:
-            continue
-        if own == stamp:
-            del left[each.key_hash]
-            continue
-        left.pop(each.key_hash, None)
-        if stamp > floor:
-            wanted.append(each.key_hash)
-    return Difference({key_hash for key_hash, stamp in left.items() if stamp > floor}, wanted)
+    ours = dict(held)
+    theirs = {each.key_hash: joined(each.hlc, each.origin) for each in told}
+    return Difference(set(later(ours, theirs, floor)), later(theirs, ours, floor))
 
 
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:

@@ -11,7 +11,6 @@ other storage nodes, which may be in no memory.
 
 from __future__ import annotations
 
-from itertools import islice
 from operator import gt
 from typing import TYPE_CHECKING, Any, Final
 
@@ -32,6 +31,7 @@ from hypercache.limits import (
 )
 from hypercache.net.outage import Outage
 from hypercache.replication.pace import Pace
+from hypercache.replication.sync import batch, later
 from hypercache.slots import SLOTS, slots_in
 from hypercache.storage.backing import StoreBacking
 from hypercache.storage.records import HEAD_BYTES, StoredRecord
@@ -187,7 +187,7 @@ class Filling:
             link = self._link_to(node_id)
             if link is not None and link.usable and not node.running:
                 node.running = True
-                ensureDeferred(self._level(node_id, node, link)).addBoth(self._over, node)
+                ensureDeferred(self._sync(node_id, node, link)).addBoth(self._over, node)
 
     # Inside
 
@@ -201,7 +201,7 @@ class Filling:
         else:
             _log.failure("a storage node could not be filled", result)
 
-    async def _level(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
+    async def _sync(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
         """Bring one storage node in sync with what is here, as far as that is possible now."""
         if node.link is not link or self._clock.seconds() >= node.asked_at + STORAGE_COLLECT_SECONDS:
             filled = await self._asking.filled(link, node.since)
@@ -211,7 +211,8 @@ class Filling:
         while not self._stopped and link.usable:
             # What another storage node alone may have cannot be known while that is away.
             fills = all(self._is_there(other) for other in self._nodes)
-            piece = self._piece(node.todo | node.lacking if fills else node.todo)
+            due = node.todo | node.lacking if fills else node.todo
+            piece = batch(due, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_COMPARED_COUNT, self._count_in)
             if not piece:
                 break
             turn = self._turn
@@ -236,15 +237,8 @@ class Filling:
         link = self._link_to(node_id)
         return link is not None and link.usable
 
-    def _piece(self, slots: set[int]) -> list[int]:
-        """Return some of the slots: as many as hold about so many keys as are compared at once."""
-        keys, piece = 0, []
-        for slot in islice(slots, STORAGE_COMPARED_SLOTS_COUNT):
-            piece.append(slot)
-            keys += sum(store.count_in_slot(slot) for store in self._stores())
-            if keys >= STORAGE_COMPARED_COUNT:
-                break
-        return piece
+    def _count_in(self, slot: int) -> int:
+        return sum(store.count_in_slot(slot) for store in self._stores())
 
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
         """Add what is here and a storage node lacks; fetch what it has a later version of."""
@@ -258,16 +252,16 @@ class Filling:
         ]
         for at in range(0, len(keys), STORAGE_COMPARED_COUNT):
             part = keys[at : at + STORAGE_COMPARED_COUNT]
-            stamps = await self._asking.stamps(link, store.name, part)
-            newer: list[bytes] = []
-            for key, stamp in zip(part, stamps, strict=True):
-                here = _record_of(store, key)
-                if here is None or is_same_write(stamp, here.stamp):
-                    continue
-                if here.stamp > stamp:
-                    self._add(here)
-                else:
-                    newer.append(key)
+            theirs = await self._stamps_at(link, store, part)
+            records = {
+                key: here
+                for key in part
+                if (here := _record_of(store, key)) is not None and not is_same_write(theirs[key], here.stamp)
+            }
+            ours = {key: record.stamp for key, record in records.items()}
+            for key in later(ours, theirs):
+                self._add(records[key])
+            newer = later({key: theirs[key] for key in ours}, ours)
             if newer:
                 await self._reading.fetch(store, newer)
             await self._pause()
@@ -285,13 +279,16 @@ class Filling:
 
     async def _add_lacking(self, link: PeerLink, store: Store, records: list[StoredRecord]) -> None:
         for at in range(0, len(records), STORAGE_COMPARED_COUNT):
-            part = records[at : at + STORAGE_COMPARED_COUNT]
-            stamps = await self._asking.stamps(link, store.name, [record.key for record in part])
-            for record, stamp in zip(part, stamps, strict=True):
-                here = _record_of(store, record.key)
-                if record.stamp > stamp and (here is None or here.stamp <= record.stamp):
-                    self._add(record)
+            part = {record.key: record for record in records[at : at + STORAGE_COMPARED_COUNT]}
+            theirs = await self._stamps_at(link, store, list(part))
+            for key in later({key: record.stamp for key, record in part.items()}, theirs):
+                here = _record_of(store, key)
+                if here is None or here.stamp <= part[key].stamp:
+                    self._add(part[key])
             await self._pause()
+
+    async def _stamps_at(self, link: PeerLink, store: Store, keys: list[bytes]) -> dict[bytes, int]:
+        return dict(zip(keys, await self._asking.stamps(link, store.name, keys), strict=True))
 
     def _add(self, record: StoredRecord) -> None:
         self.added += 1

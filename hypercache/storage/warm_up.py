@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -14,6 +12,7 @@ from twisted.logger import Logger, LogLevel
 from hypercache.errors import BackendError, RequestError
 from hypercache.limits import STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.net.outage import Outage
+from hypercache.replication.sync import Pulls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -45,8 +44,7 @@ class WarmUp:
         self._clock = clock
         self._outage = Outage(_log, clock, "slots cannot be brought from the storage tier", "slots are brought from there again")
         self._since_pause = 0
-        # By store, slots in the order of their coming.
-        self._wanted: dict[str, OrderedDict[int, None]] = {}
+        self._wanted: Pulls[str] = Pulls(1)
         self._stopped = False
         self.keys = 0
         self.running = False
@@ -54,12 +52,12 @@ class WarmUp:
     @property
     def slots(self) -> int:
         """How many slots are to be brought still, those of all stores together."""
-        return sum(map(len, self._wanted.values()))
+        return len(self._wanted)
 
     def add(self, slots: Mapping[str, Iterable[int]]) -> None:
         """Bring more slots of stores."""
         for name, some in slots.items():
-            self._wanted.setdefault(name, OrderedDict()).update(dict.fromkeys(some))
+            self._wanted.add(name, some)
         if slots and not self.running and not self._stopped:
             self.running = True
             ensureDeferred(self._fill()).addErrback(self._failed)
@@ -76,16 +74,15 @@ class WarmUp:
 
     async def _fill(self) -> None:
         before = self.keys
-        while self._wanted and not self._stopped:
-            name, slots = next(iter(self._wanted.items()))
+        while self._wanted and not self._stopped and not self._is_full():
+            name, some = self._wanted.begin(STORAGE_SCANS_COUNT)
             store = self._keyspace.stores.get(name)
-            if not slots or store is None or self._is_full():
-                del self._wanted[name]
-                continue
-            some = list(islice(slots, STORAGE_SCANS_COUNT))
-            for slot in some:
-                del slots[slot]
-            await self._fill_slots(store, [slot for slot in some if store.owned is None or store.owned[slot]])
+            try:
+                if store is not None:
+                    await self._fill_slots(store, [slot for slot in some if store.owned is None or store.owned[slot]])
+            finally:
+                self._wanted.end()
+        self._wanted.clear()
         self.running = False
         if self.keys > before:
             _log.info("{count} keys were brought from the storage tier", count=self.keys - before)

@@ -17,8 +17,7 @@ from hypercache.control.state import ControlState
 from hypercache.errors import LinkLostError
 from hypercache.limits import LEASE_SECONDS
 from hypercache.replicas.quorum.leases import LeaseKeeper
-from hypercache.replicas.quorum.records import digest_of
-from hypercache.replicas.quorum.replica import LEVEL_PULL
+from hypercache.replicas.quorum.records import LEVEL_PULL, digest_of
 from hypercache.replicas.quorum.stores import QuorumStores
 from hypercache.replication.changes import Changes, Sink
 from hypercache.replication.takeover import Epoch

@@ -6,17 +6,24 @@ from typing import TYPE_CHECKING, Final
 
 from xxhash import xxh64_intdigest
 
-from hypercache.replication.records import AMENDED, NOTHING, RECORD, TOMBSTONE, entry, stamp_in, value_in
-from hypercache.replication.stamps import halves
+from hypercache.limits import QUORUM_PULL_BYTES
+from hypercache.replication.records import AMENDED, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
+from hypercache.replication.stamps import halves, joined
 from hypercache.resp.replies import bulks
-from hypercache.slots import SLOTS
+from hypercache.slots import SLOTS, slot_of
 from hypercache.wire.messages import KnownKey, QuorumRecord
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.store import Store
     from hypercache.store.store import Replay
+    from hypercache.wire.messages import LevelSlot, QuorumPull
+
+LEVEL_PULL: Final = 0
+"""Kinds of QuorumPull: by a replica; by a primary that takes what is later; by one that takes whatever differs."""
+LATER_PULL: Final = 1
+WHOLE_PULL: Final = 2
 
 _DELETED: Final = b"\0"
 _STAMP_BYTES: Final = 16
@@ -61,6 +68,37 @@ def told(store: Store, key: bytes) -> QuorumRecord:
 def known(store: Store, slots: Iterable[int]) -> list[KnownKey]:
     """Return what a store holds of some slots, by key and stamp."""
     return [KnownKey(*halves(stamp_of(store, key)), key) for slot in slots for key in store.slot_keys(slot)]
+
+
+def stamps_of(store: Store, keys: Iterable[bytes]) -> dict[bytes, int]:
+    """Return `stamp_of` each of some keys."""
+    return {key: stamp_of(store, key) for key in keys}
+
+
+def answer_pull(
+    store: Store, pull: QuorumPull, owed: Callable[[LevelSlot, Mapping[bytes, int]], Iterable[bytes] | None]
+) -> tuple[list[LevelSlot], tuple[QuorumRecord, ...]]:
+    """Return the slots of a pull that are answered, as many as fit, and their records.
+
+    ``owed`` is given a slot with the stamps that the asker holds in it. It returns the keys to be sent; None leaves the slot out.
+    """
+    theirs: dict[int, dict[bytes, int]] = {}
+    for each in pull.records:
+        theirs.setdefault(slot_of(each.key), {})[each.key] = joined(each.hlc, each.origin)
+    slots: list[LevelSlot] = []
+    records: list[QuorumRecord] = []
+    size = 0
+    for asked in pull.slots:
+        if size > QUORUM_PULL_BYTES:
+            break
+        keys = owed(asked, theirs.get(asked.slot, {}))
+        if keys is None:
+            continue
+        slots.append(asked)
+        for key in keys:
+            records.append(told(store, key))
+            size += len(key) + len(records[-1].value) + RECORD_BYTES
+    return slots, tuple(records)
 
 
 def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | None:

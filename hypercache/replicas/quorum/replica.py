@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.limits import (
     CLOCK_SKEW_MAX_SECONDS,
-    QUORUM_PULL_BYTES,
     QUORUM_PULL_KEYS_COUNT,
     QUORUM_PULL_SLOTS_COUNT,
     QUORUM_PULLS_COUNT,
 )
 from hypercache.replicas.quorum.columns import digests_of_bytes, slots_as_bytes, slots_of_bytes
-from hypercache.replicas.quorum.records import amend, digests_of, known, stamp_of, take, told
-from hypercache.replication.records import AMENDED, RECORD_BYTES, TOMBSTONE, latest_stamp_in, stamp_in
+from hypercache.replicas.quorum.records import (
+    LEVEL_PULL,
+    WHOLE_PULL,
+    amend,
+    answer_pull,
+    digests_of,
+    known,
+    stamp_of,
+    stamps_of,
+    take,
+)
+from hypercache.replication.records import AMENDED, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.replication.runs import take_later
-from hypercache.replication.stamps import halves, is_too_far_ahead, joined
-from hypercache.slots import SLOTS, slot_of
+from hypercache.replication.stamps import halves, is_too_far_ahead
+from hypercache.replication.sync import Pulls, later
+from hypercache.slots import SLOTS
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import (
     GenericError,
@@ -29,23 +39,19 @@ from hypercache.wire.messages import (
     QuorumCompared,
     QuorumLevel,
     QuorumPull,
-    QuorumRecord,
     QuorumRecords,
     QuorumWrite,
     QuorumWritten,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Mapping
 
     from hypercache.replicas.quorum.node import QuorumNode
     from hypercache.replication.views import SlotViews
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
 
-LEVEL_PULL = 0
-LATER_PULL = 1
-WHOLE_PULL = 2
 _SKEW_MAX_MS = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 _SLACK_SHARE = 8
 """Of the bounds of memory, so much more is taken of primaries."""
@@ -69,9 +75,8 @@ class QuorumReplica:
         self._keyspace = keyspace
         self._store = store
         self._levels = levels
-        # The slots that each primary is to be asked for, and how many questions are under way.
-        self._lacking: dict[int, OrderedDict[int, None]] = {}
-        self._asking: dict[int, int] = {}
+        # The slots that each primary is to be asked for.
+        self._pulls: defaultdict[int, Pulls[int]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
 
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
         """Say the synced epochs of slots, and whether they hold the same as the primary's."""
@@ -94,9 +99,8 @@ class QuorumReplica:
                     held[level, equal] = [slot]
                 if epoch > level or (not equal and (each.repair or (epoch and not caught_up[slot]))):
                     lacking.append(slot)
-        if lacking:
-            self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(lacking))
-        if self._lacking.get(node_id):
+        self._pulls[node_id].add(LEVEL_PULL, lacking)
+        if self._pulls[node_id]:
             self._node.call_later(self._pull, node_id)
         return QuorumCompared(tuple([HeldSlots(level, equal, slots_as_bytes(slots)) for (level, equal), slots in held.items()]))
 
@@ -104,7 +108,7 @@ class QuorumReplica:
         """Hold what the primary has written; say what is held under a later stamp, or is to be sent whole."""
         store, keyspace = self._store, self._keyspace
         bounded = bool(keyspace.maxmemory or store.maxmemory)
-        later = []
+        ahead = []
         # What one command has changed is taken whole, or not at all.
         if is_too_far_ahead(latest_stamp_in(message.records), store.now_ms, _SKEW_MAX_MS):
             self.skewed += 1
@@ -127,8 +131,8 @@ class QuorumReplica:
                 take(store, record)
             held = stamp_of(store, record.key)
             if held > stamp or (record.kind == AMENDED and held != stamp):
-                later.append(LaterRecord(place, *halves(held)))
-        return QuorumWritten(Status.SUCCESS, tuple(later))
+                ahead.append(LaterRecord(place, *halves(held)))
+        return QuorumWritten(Status.SUCCESS, tuple(ahead))
 
     def _has_slack(self) -> bool:
         """Say whether little more is held than memory allows: so that a primary refuses writes before replicas hold them up."""
@@ -139,68 +143,47 @@ class QuorumReplica:
 
     def copy(self, message: QuorumPull) -> QuorumRecords:
         """Give a primary that takes over what is held of slots whose synced epoch is as it says."""
-        theirs = {each.key: joined(each.hlc, each.origin) for each in message.records}
-        by_slot: dict[int, dict[bytes, int]] = {}
-        for key, stamp in theirs.items():
-            by_slot.setdefault(slot_of(key), {})[key] = stamp
-        slots: list[LevelSlot] = []
-        records: list[QuorumRecord] = []
-        size = 0
-        for each in message.slots:
-            if self._levels.level(each.slot) != each.level:
-                continue
-            if size > QUORUM_PULL_BYTES:
-                break
-            for record in self._differing(each.slot, by_slot.get(each.slot, {}), whole=message.kind == WHOLE_PULL):
-                size += len(record.key) + len(record.value) + RECORD_BYTES
-                records.append(record)
-            slots.append(each)
-        return QuorumRecords(0, tuple(slots), tuple(records))
-
-    def _differing(self, slot: int, theirs: dict[bytes, int], *, whole: bool) -> Iterable[QuorumRecord]:
-        """Return what differs in a slot, or is later here."""
         store = self._store
-        keys = store.slot_keys(slot)
-        # Of what the other alone knows this one may have forgotten the deletion itself, and still know that there was one.
-        for key in dict.fromkeys((*keys, *theirs)):
-            stamp, other = stamp_of(store, key), theirs.get(key, 0)
-            if stamp > other or (whole and stamp != other):
-                yield told(store, key)
+
+        def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+            if self._levels.level(asked.slot) != asked.level:
+                return None
+            # Of what the other alone knows this one may have forgotten the deletion itself, and still know that there was one.
+            ours = stamps_of(store, (*store.slot_keys(asked.slot), *theirs))
+            return later(ours, theirs) + (later(theirs, ours) if message.kind == WHOLE_PULL else [])
+
+        slots, records = answer_pull(store, message, owed)
+        return QuorumRecords(0, tuple(slots), records)
 
     # Pulling
 
     def resume(self) -> None:
         """Ask again for what could not be had: another version of the ring is in force, or a link is back."""
-        for node_id, lacking in self._lacking.items():
-            if lacking and self._node.is_linked(node_id):
+        for node_id, pulls in self._pulls.items():
+            if pulls and self._node.is_linked(node_id):
                 self._node.call_later(self._pull, node_id)
 
     def _pull(self, node_id: int) -> None:
         """Ask a primary for what is lacking, a few slots at a time."""
-        lacking = self._lacking.get(node_id)
-        while lacking and self._asking.get(node_id, 0) < QUORUM_PULLS_COUNT:
-            slots: list[int] = []
-            count = 0
-            while lacking and len(slots) < QUORUM_PULL_SLOTS_COUNT and count < QUORUM_PULL_KEYS_COUNT:
-                slot, _ = lacking.popitem(last=False)
-                slots.append(slot)
-                count += self._store.count_in_slot(slot)
+        pulls = self._pulls[node_id]
+        while pulls.is_due:
+            _, slots = pulls.begin(QUORUM_PULL_SLOTS_COUNT, QUORUM_PULL_KEYS_COUNT, self._store.count_in_slot)
             view = self._node.version
             asked = tuple([LevelSlot(slot, 0) for slot in slots])
             message = QuorumPull(view, LEVEL_PULL, self._store.name, asked, tuple(known(self._store, slots)))
-            self._asking[node_id] = self._asking.get(node_id, 0) + 1
             if not self._node.ask(node_id, message, partial(self._pulled, node_id, view, slots)):
-                self._asking[node_id] -= 1
+                pulls.end()
                 # A primary does not ask again of a replica that is in sync with its epoch.
-                lacking.update(dict.fromkeys(slots))
+                pulls.add(LEVEL_PULL, slots)
                 return
 
     def _pulled(self, node_id: int, view: int, asked: list[int], answer: Message | None) -> None:
         """Take what the primary has; all of it is here then."""
-        self._asking[node_id] -= 1
+        pulls = self._pulls[node_id]
+        pulls.end()
         if not isinstance(answer, QuorumRecords) or view != self._node.version:
             # Of two nodes one was ahead. Nobody else would ask for this: the primary counts who is in sync with its epoch.
-            self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(asked))
+            pulls.add(LEVEL_PULL, asked)
             if view == self._node.version:
                 return
         else:
@@ -211,8 +194,7 @@ class QuorumReplica:
                 self.caught_up[each.slot] = 1
             if answer.slots:
                 self._tell_in_sync(node_id, QuorumLevel(view, answer.number, self._store.name))
-                left = set(asked).difference([each.slot for each in answer.slots])
-                self._lacking.setdefault(node_id, OrderedDict()).update(dict.fromkeys(left))
+                pulls.add(LEVEL_PULL, set(asked).difference([each.slot for each in answer.slots]))
         self._pull(node_id)
 
     def _tell_in_sync(self, node_id: int, message: QuorumLevel) -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from hypercache.limits import QUORUM_PULL_BYTES
 from hypercache.replicas.quorum.feed import Told
-from hypercache.replicas.quorum.records import stamp_of, told
-from hypercache.replication.records import RECORD_BYTES
-from hypercache.replication.stamps import joined
+from hypercache.replicas.quorum.records import answer_pull, stamps_of
+from hypercache.replication.sync import later
 from hypercache.replication.takeover import SETTLED
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import SLOTS
 from hypercache.wire.messages import LevelSlot, QuorumRecords
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from hypercache.replicas.quorum.primary import QuorumPrimary
     from hypercache.replication.takeover import Epoch
     from hypercache.wire.messages import QuorumLevel, QuorumPull
@@ -37,39 +37,30 @@ class Syncing:
         """Send a replica what it lacks, and write above what it holds that is not known here."""
         primary = self._primary
         store = primary.store
-        theirs = {each.key: joined(each.hlc, each.origin) for each in message.records}
-        by_slot: dict[int, list[bytes]] = {}
-        for key in theirs:
-            by_slot.setdefault(slot_of(key), []).append(key)
-        slots, records, pending = [], [], []
+        pending: list[Told] = []
         epochs: dict[int, Epoch] = {}
-        size = 0
-        for each in message.slots:
-            epoch = primary.epochs.get(each.slot)
+
+        def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+            slot = asked.slot
+            epoch = primary.epochs.get(slot)
             if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
-                continue
-            if size > QUORUM_PULL_BYTES:
-                break
-            for key in by_slot.get(each.slot, ()):
-                if theirs[key] > stamp_of(store, key):
-                    primary.supersede(each.slot, epoch, key, theirs[key])
-            for key in store.slot_keys(each.slot):
-                stamp = stamp_of(store, key)
-                if theirs.get(key, 0) < stamp:
-                    record = told(store, key)
-                    size += len(key) + len(record.value) + RECORD_BYTES
-                    records.append(record)
-                if primary.pending.is_pending(each.slot, key):
-                    pending.append(Told(each.slot, key, stamp, epoch))
-            epochs[each.slot] = epoch
-            slots.append(LevelSlot(each.slot, epoch.acting.epoch))
+                return None
+            epochs[slot] = epoch
+            for key in later(theirs, stamps_of(store, theirs)):
+                primary.supersede(slot, epoch, key, theirs[key])
+            ours = stamps_of(store, store.slot_keys(slot))
+            pending.extend(Told(slot, key, stamp, epoch) for key, stamp in ours.items() if primary.pending.is_pending(slot, key))
+            return later(ours, theirs)
+
+        answered, records = answer_pull(store, message, owed)
+        slots = [LevelSlot(each.slot, epochs[each.slot].acting.epoch) for each in answered]
         self._number += 1
         confirming = frozenset(slot for slot in epochs if primary.comparing.is_confirming(slot, node_id))
         self._rounds[self._number] = node_id, epochs, pending, confirming
         if len(self._rounds) > SLOTS:
             # Answers that were lost; whoever got none asks again.
             self._rounds.popitem(last=False)
-        return QuorumRecords(self._number, tuple(slots), tuple(records))
+        return QuorumRecords(self._number, tuple(slots), records)
 
     def synced(self, node_id: int, message: QuorumLevel) -> None:
         """Take note that a replica holds all of an answer."""

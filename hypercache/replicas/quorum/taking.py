@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from hypercache.limits import QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
-from hypercache.replicas.quorum.records import known, rewrite, stamp_of, take
+from hypercache.replicas.quorum.records import LATER_PULL, WHOLE_PULL, known, rewrite, stamp_of, take
 from hypercache.replication.records import stamp_in
 from hypercache.replication.stamps import halves
+from hypercache.replication.sync import Pulls
 from hypercache.replication.takeover import Phase
 from hypercache.slots import slot_of
 from hypercache.wire.messages import KnownKey, LevelSlot, QuorumPull, QuorumRecord, QuorumRecords
@@ -22,9 +23,6 @@ if TYPE_CHECKING:
     from hypercache.replicas.quorum.primary import QuorumPrimary
     from hypercache.replication.takeover import Epoch, Take
     from hypercache.wire import Message
-
-_LATER: Final = 1
-_WHOLE: Final = 2
 
 
 class _Rewritten(msgspec.Struct):
@@ -43,52 +41,54 @@ class Taking:
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
         self._takes: dict[int, Take] = {}
-        # By node: what it is still to be asked for, and how many questions are under way.
-        self._to_ask: dict[int, dict[int, Take]] = {}
-        self._asking: dict[int, int] = {}
+        # By node: what it is still to be asked for.
+        self._pulls: defaultdict[int, Pulls[Take]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
         self._rewritten: dict[int, _Rewritten] = {}
 
     def add(self, slots: Iterable[int], effect: Take) -> None:
         """Take slots from a replica (`hypercache.replication.takeover.Take`)."""
         takes = dict.fromkeys(slots, effect)
         self._takes.update(takes)
-        self._to_ask.setdefault(effect.node, {}).update(takes)
+        self._pulls[effect.node].add(effect, takes)
 
     def forget(self, slots: Iterable[int]) -> None:
         """Take slots from nobody any more."""
         gone = set(slots)
         for slot in gone.intersection(self._rewritten):
             del self._rewritten[slot]
-        for takes in (self._takes, *self._to_ask.values()):
-            for slot in gone.intersection(takes):
-                del takes[slot]
+        for slot in gone.intersection(self._takes):
+            del self._takes[slot]
+        for pulls in self._pulls.values():
+            pulls.discard(gone)
 
     def send(self) -> None:
         """Ask for what is to be asked for now."""
-        for node_id in list(self._to_ask):
-            self._ask(node_id)
+        for node_id, pulls in list(self._pulls.items()):
+            while pulls.is_due:
+                self._ask(node_id, pulls)
 
-    def _ask(self, node_id: int) -> None:
-        """Ask a replica for slots, of one kind a message."""
-        primary, waiting = self._primary, self._to_ask[node_id]
-        while waiting and self._asking.get(node_id, 0) < QUORUM_PULLS_COUNT:
-            whole = next(iter(waiting.values())).whole
-            chosen = list(islice((slot for slot, effect in waiting.items() if effect.whole == whole), QUORUM_PULL_SLOTS_COUNT))
-            asked = {slot: waiting.pop(slot) for slot in chosen}
-            slots = tuple([LevelSlot(slot, effect.level) for slot, effect in asked.items()])
-            message = QuorumPull(primary.view, _WHOLE if whole else _LATER, primary.store.name, slots, self._known(asked))
-            epochs = {slot: primary.epochs[slot] for slot in chosen}
-            self._asking[node_id] = self._asking.get(node_id, 0) + 1
-            if not primary.ask(node_id, message, partial(self._taken, node_id, primary.view, asked, epochs)):
-                self._asking[node_id] -= 1
-                # The epochs ask others when they have waited for long enough.
-                waiting.clear()
-        if not waiting:
-            del self._to_ask[node_id]
-
-    def _taken(self, node_id: int, view: int, asked: dict[int, Take], epochs: dict[int, Epoch], answer: Message | None) -> None:
+    def _ask(self, node_id: int, pulls: Pulls[Take]) -> None:
+        """Ask a replica for slots that are taken in the same way."""
         primary = self._primary
-        self._asking[node_id] -= 1
+        effect, due = pulls.begin(QUORUM_PULL_SLOTS_COUNT)
+        # An epoch may have chosen another replica since, or another way.
+        asked = {slot: self._takes[slot] for slot in due if self._takes.get(slot) == effect}
+        if not asked:
+            pulls.end()
+            return
+        slots = tuple([LevelSlot(slot, effect.level) for slot in asked])
+        message = QuorumPull(
+            primary.view, WHOLE_PULL if effect.whole else LATER_PULL, primary.store.name, slots, self._known(asked)
+        )
+        epochs = {slot: primary.epochs[slot] for slot in asked}
+        if not primary.ask(node_id, message, partial(self._taken, effect, primary.view, asked, epochs)):
+            pulls.end()
+            # The epochs ask others when they have waited for long enough.
+            pulls.clear()
+
+    def _taken(self, effect: Take, view: int, asked: dict[int, Take], epochs: dict[int, Epoch], answer: Message | None) -> None:
+        primary, node_id = self._primary, effect.node
+        self._pulls[node_id].end()
         if isinstance(answer, QuorumRecords) and view == primary.view:
             current = {
                 each.slot
@@ -101,7 +101,7 @@ class Taking:
             for record in answer.records:
                 slot = slot_of(record.key)
                 if slot in current:
-                    self._adopt(record, slot, asked[slot])
+                    self._adopt(record, slot, effect)
             for epoch, slots in primary.in_step.sorted(current).items():
                 primary.heard(epoch, slots, lambda each: each.taken(node_id, primary.now()))
             for slot in current.intersection(self._rewritten):
@@ -109,8 +109,7 @@ class Taking:
                     del self._rewritten[slot]
             answered = {each.slot for each in answer.slots}
             if answered:
-                rest = {slot: effect for slot, effect in asked.items() if slot not in answered and slot in primary.epochs}
-                self._to_ask.setdefault(node_id, {}).update(rest)
+                self._pulls[node_id].add(effect, [slot for slot in asked if slot not in answered and slot in primary.epochs])
         primary.stir()
 
     def _stamps_there(self, slot: int, effect: Take) -> dict[bytes, int]:
