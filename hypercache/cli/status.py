@@ -12,6 +12,7 @@ from rich.text import Text
 
 from hypercache.cli.asking import AdminPort, admin_options, names_of
 from hypercache.errors import ConfigurationError
+from hypercache.levels import RAFT
 
 _STATE_STYLES: Final = {"up": "green", "down": "red", "joining": "yellow", "leaving": "yellow", "rejoining": "yellow"}
 _WIDEST: Final = 1000
@@ -100,7 +101,7 @@ def _stores(stores: list[dict[str, Any]], replicas: int) -> Table:
         table.add_row(
             store["name"],
             store["level"],
-            "all" if store["level"] == "raft" else str(store["replicas"] or replicas),
+            "all" if store["level"] == RAFT else str(store["replicas"] or replicas),
             str(store["maxmemory"] or "-"),
             store["eviction"],
             str(store["ttl_ms"] or "-"),

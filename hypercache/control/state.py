@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from hypercache import levels
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import REPLICAS_COUNT, VNODES_COUNT
 from hypercache.scripting.libraries import Library
@@ -43,9 +44,9 @@ class NodeKind:
 class Level(StrEnum):
     """What a store promises of a write (docs/stores.md)."""
 
-    ASYNC = "async"
-    QUORUM = "quorum"
-    RAFT = "raft"
+    ASYNC = levels.ASYNC
+    QUORUM = levels.QUORUM
+    RAFT = levels.RAFT
 
 
 class Member(msgspec.Struct, frozen=True):

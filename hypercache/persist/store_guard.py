@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import QUORUM
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
@@ -13,8 +15,6 @@ if TYPE_CHECKING:
 
 MISCONF: Final = "MISCONF the log of the stores cannot be written, the disk is full: the command was not run"
 """The error line to a write that found the disk full."""
-
-_QUORUM: Final = "quorum"
 
 
 class LogGuard:
@@ -32,8 +32,8 @@ class LogGuard:
         """Hold the replies to commands that have just been run, where one of them writes and not all is durable."""
         store = self._store
         # Those of a store of level `quorum` wait for the disks of a majority. A flush is no key's change.
-        changed = store.level != _QUORUM and (store.dirty or store.floor != self._floor or self._log.unwritten or self._log.full)
-        if not changed and not any(each.dirty and each.level != _QUORUM for each in self._stores()):
+        changed = store.level != QUORUM and (store.dirty or store.floor != self._floor or self._log.unwritten or self._log.full)
+        if not changed and not any(each.dirty and each.level != QUORUM for each in self._stores()):
             return False
         if not any("write" in entry.flags for entry in entries):
             return False

@@ -11,6 +11,7 @@ from collections import deque
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import ASYNC
 from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.ring.view import NOBODY
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
@@ -138,7 +139,7 @@ class Batches:
     ) -> bool:
         """Answer a run; return False, with nothing done, if it is of another kind. ``primaries`` holds the primary of each slot."""
         store: Any = session.store
-        relaxed = self._coalesce and store.level == "async"
+        relaxed = self._coalesce and store.level == ASYNC
         if entries.count(self._get) != len(entries):
             return self._run_mixed(session, entries, requests, pending, primaries)
         keys = [request[1] for request in requests]
@@ -227,7 +228,7 @@ class Batches:
 
     def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
         """Return what GETs that it sends may join, by their keys; None where none may."""
-        if not self._coalesce or store.level != "async":
+        if not self._coalesce or store.level != ASYNC:
             return None
         lane = self._gathered.get((store.name, resp))
         if lane is None:

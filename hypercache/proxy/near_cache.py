@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
+from hypercache.levels import ASYNC
 from hypercache.proxy.near_push import WHOLE_STORE
 from hypercache.replication.nearness import NearEntries
 from hypercache.resp.replies import NIL2, NIL3
@@ -63,7 +64,7 @@ class NearCache:
 
     def serves(self, store: Any) -> bool:
         """Say whether values of a store are kept."""
-        return bool(self._budget) and store.level == "async" and (not self._named or store.name in self._named)
+        return bool(self._budget) and store.level == ASYNC and (not self._named or store.name in self._named)
 
     def source_of(self, node: int) -> PeerLink | None:
         """Return what stands for a node while it tells of changes without a gap; None while it does not."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache.levels import ASYNC
 from hypercache.limits import NEAR_PENDING_MAX_COUNT, NEAR_PUSH_RETRY_SECONDS, NEAR_TRACKED_MAX_COUNT
 from hypercache.replication.changes import Changes, Sink
 from hypercache.resp.placement import key_places
@@ -70,7 +71,7 @@ class NearPusher(Sink):
 
     def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
         """Note that a proxy gets a key's value. Returns the slot's view and the number of its next change, -1 if none is told."""
-        if store.level != "async" or store.log is not None or not asker.usable:
+        if store.level != ASYNC or store.log is not None or not asker.usable:
             return NOT_TO_KEEP
         if not self._listening:
             self._listening = True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
@@ -71,7 +72,7 @@ class ProxyRouter(Router):
     ) -> list[bytes] | bytes | None:
         """Have commands run where their keys are (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
-        if store.level == "raft":
+        if store.level == RAFT:
             pending = PendingBatch(len(entries), call, done, self._anywhere.deadline())
             pairs = enumerate(zip(entries, requests, strict=True))
             self._anywhere.send(session, [Piece(entry, request, pending, place) for place, (entry, request) in pairs])
@@ -99,7 +100,7 @@ class ProxyRouter(Router):
     def passes_on(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot where compiled code may send commands on one key each on; else nothing."""
         store: Any = session.store
-        if self.batches is None or store.level == "raft" or session.server.aside.away or session.tracking is not None:
+        if self.batches is None or store.level == RAFT or session.server.aside.away or session.tracking is not None:
             return ()
         return self.primaries(store)
 
@@ -133,7 +134,7 @@ class ProxyRouter(Router):
             self._put_off(session, list(pieces))
             return
         view, count = self.view, self.count_of(store)
-        relaxed = store.level == "async"
+        relaxed = store.level == ASYNC
         written = written_keys(pieces) if relaxed else set()
         # Who is to hear of changes reads at the primary, which tells them.
         served = relaxed and self.batches is None and session.tracking is None
@@ -172,7 +173,7 @@ class ProxyRouter(Router):
     def _answered(self, session: Session, written: Iterable[bytes]) -> None:
         """Take note that a node has answered writes that it was sent, or that nobody knows what became of them."""
         store: Any = session.store
-        if store.level == "async":
+        if store.level == ASYNC:
             self._writes(store.name, written)
             if self.reads.means.filters is not None:
                 self.reads.means.filters.wrote(store.name, written)

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
+from hypercache.levels import QUORUM
 from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
-from hypercache.replicas.replicator import QUORUM
 from hypercache.replicas.shipment import Shipment
 from hypercache.replicas.slices import Slices
 from hypercache.replicas.sync_job import LOOKED_AT, SyncJob

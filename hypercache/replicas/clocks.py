@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
+from hypercache.levels import ASYNC
 from hypercache.replication.stamps import make_stamp, milliseconds_of
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _HLC_BITS: Final = 16
-_ASYNC: Final = "async"
 _AHEAD: Final = (
     "CLOCKAHEAD the clock of this node is {seconds} seconds ahead of most others, which would refuse copies of what is written "
     "here: set it right"
@@ -112,4 +112,4 @@ class Clocks:
 def _is_corrected(store: Any) -> bool:
     """Say whether a store's stamps are its node's own affair: others are agreed on, or held by a majority."""
     kept: Store = store
-    return kept.level == _ASYNC and kept.log is None
+    return kept.level == ASYNC and kept.log is None

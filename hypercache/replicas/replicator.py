@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.interfaces import IReplicator
+from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
 from hypercache.replicas.peer_feed import PeerFeed
 from hypercache.replicas.remote_eviction import RemoteEviction
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from hypercache.wire.extension import Trace
 
 _log = Logger()
-QUORUM: Final = "quorum"
 _NOTHING: Final[Mapping[bytes, Change]] = {}
 _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 

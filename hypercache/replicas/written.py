@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.replicas.replicator import QUORUM
+from hypercache.levels import QUORUM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.errors import MalformedMessageError
+from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.replication.feed import FLUSH_COMMAND, RecordLike
 from hypercache.replication.merging import VersionedStore, receive, vector_told
@@ -29,7 +30,6 @@ _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
-_QUORUM: Final = "quorum"
 
 DONE: Final = ReplicateResponse(Status.SUCCESS, 0)
 RETRY_LATER: Final = ReplicateResponse(Status.RETRY_LATER, 0)
@@ -167,7 +167,7 @@ class Applier:
         store = keyspace.by_name(message.store or _DEFAULT_STORE, create=True)
         if store is None:
             return NO_STORE
-        if self.refuses_quorum and store.level == _QUORUM:
+        if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
         bounded = keyspace.maxmemory or store.maxmemory
         if bounded and message.operation in SETS and not (keyspace.has_room_for_copy if member else keyspace.make_room)(store):
@@ -236,7 +236,7 @@ class Applier:
         store = keyspace.by_name(name or _DEFAULT_STORE, create=True)
         if store is None:
             return NO_STORE
-        if self.refuses_quorum and store.level == _QUORUM:
+        if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
         # Where there is an arbiter the sender has yet to hear how the store is defined.
         return store if store.arbiter is None else RETRY_LATER

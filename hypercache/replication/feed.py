@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
     REPLICATION_OUTBOX_MAX_COUNT,
     REPLICATION_PUT_OFF_MAX_COUNT,
     REPLICATION_RETRY_FIRST_MS,
@@ -32,7 +31,6 @@ from hypercache.replication.base_copy import BaseCopy
 from hypercache.replication.framing import AMEND, FLUSH_COMMAND, SET_KEPT, Framed, Framer, RecordLike, SourceStore, records_request
 from hypercache.replication.outbox import COPIED, Alike, Change, Outbox
 from hypercache.replication.owed import Owed
-from hypercache.replication.records import SETS
 from hypercache.replication.runs import PROMPT, tell_records
 from hypercache.replication.traces import TracedKeys
 from hypercache.wire import ErrorCode, Message, Operation, Status
@@ -502,12 +500,11 @@ class Feed:
         if framed is None:
             return
         self._send(store.name, key, framed, change, owed, frames)
-        is_kept = framed.operation == SET_KEPT
-        if stands or ((is_kept or len(framed.payload) >= AMENDED_VALUE_MIN_BYTES) and self.extended and owed is None):
+        if stands or (framed.is_long and self.extended and owed is None):
             if framed.operation == _DELETE:
                 acknowledged.forget(store.name, key)
             else:
-                acknowledged.told(store.name, key, framed.stamp, whole=is_kept or framed.operation in SETS)
+                acknowledged.told(store.name, key, framed.stamp, whole=framed.is_whole)
 
     def _add_run(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload], most: int) -> int:
         """Tell of the next keys of one store, together where they were set and are short; return how many they are."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from hypercache.limits import TRANSFER_PART_BYTES
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
 from hypercache.replication.outbox import Change
-from hypercache.replication.records import set_message
+from hypercache.replication.records import SETS, set_message
 from hypercache.replication.stamps import ttl_of
 from hypercache.wire import Extension, More, Operation
 from hypercache.wire.extension import encode_extension, request_head, stamped_head
@@ -122,6 +122,16 @@ class Framed(NamedTuple):
     operation: int
     stamp: int
     payload: Payload
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it sets a value, by itself or by a reference."""
+        return self.operation in SETS or self.operation == SET_KEPT
+
+    @property
+    def is_long(self) -> bool:
+        """Whether what it tells is so long that the next change is worth telling as commands."""
+        return len(self.payload) >= AMENDED_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
 
 class Framer:

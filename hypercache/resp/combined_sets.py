@@ -98,7 +98,7 @@ def _union(sources: _Sources) -> Scores:
     found: dict[bytes, float] = {}
     for scores in sorted(sources.scores, key=len):
         for member, weighted in scores.items():
-            score = _or_zero(weighted)
+            score = 0.0 if isnan(weighted) else weighted
             found[member] = sources.aggregate(found[member], score) if member in found else score
     return found
 

@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from hypercache.levels import ASYNC
+
 LATER_STAMP: Final = "later-stamp"
 VERSION_VECTOR: Final = "version-vector"
 
@@ -14,7 +16,7 @@ class StoreRequest(msgspec.Struct, frozen=True):
     """A store to be made."""
 
     name: str
-    level: str = "async"  # what it promises of a write: ``async``, ``quorum`` or ``raft``
+    level: str = ASYNC  # what it promises of a write: ``async``, ``quorum`` or ``raft``
     replicas: int = 0  # how many nodes hold each key; 0 for as many as the cluster's stores have
     maxmemory: int = 0  # its own bound, in bytes; 0 for none
     eviction: str = "none"

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.levels import QUORUM
 from hypercache.limits import FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.glob import Glob
@@ -32,7 +33,6 @@ _GROUP: Final = "server"
 SHARE: Final = "hypercache.share"
 """What the names of all of them begin with."""
 
-_QUORUM: Final = "quorum"
 _ALL: Final = 1 << 62
 _STAMP_DIGITS: Final = 39
 # A stamp's clock stands above its origin (64 bits), the milliseconds in it above the counter (16 bits).
@@ -130,7 +130,7 @@ def meant(session: Session, which: bytes) -> Iterable[StoreLike]:
     """Return the stores that are emptied: ``store`` is the selected one, ``all`` are those of level `async`."""
     if which != b"all":
         return [session.store]
-    return [store for store in session.keyspace.all_stores() if store.log is None and store.level != _QUORUM]
+    return [store for store in session.keyspace.all_stores() if store.log is None and store.level != QUORUM]
 
 
 share = container(

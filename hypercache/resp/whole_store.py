@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.glob import Glob
@@ -202,7 +203,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes:
     """Empty every store that is not kept in a log; in one that is, that one."""
     check_flush(args)
     for store in session.keyspace.all_stores():
-        if (store.log is None or store is session.store) and store.level != "quorum":
+        if (store.log is None or store is session.store) and store.level != QUORUM:
             store.flush()
     session.keyspace.empty_aside()
     return OK
@@ -220,7 +221,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
     one, other = keyspace.by_index(first), keyspace.by_index(second)
     if one is None or other is None:
         raise CommandError("ERR DB index is out of range")
-    if any(store.level != "async" or store.source is not None for store in (one, other)):
+    if any(store.level != ASYNC or store.source is not None for store in (one, other)):
         raise CommandError(_NOT_ALONE)
     if one is not other:
         one.exchange(other)

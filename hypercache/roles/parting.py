@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
+from hypercache.levels import QUORUM
 from hypercache.limits import PARTING_SECONDS
 from hypercache.resp import RequestParser, ServerContext, Session, engine_for
 from hypercache.store import DEFAULT_STORE
@@ -25,7 +26,7 @@ async def hand_over(server: ServerContext, control: ControlPlane, clock: Any) ->
     """
     if not await control.step_back():
         return
-    names = [DEFAULT_STORE, *(store.name for store in server.keyspace.all_stores() if store.level == "quorum")]
+    names = [DEFAULT_STORE, *(store.name for store in server.keyspace.all_stores() if store.level == QUORUM)]
     answers = [_served(server, name, clock) for name in names]
     for answer in answers:
         answer.addTimeout(PARTING_SECONDS, clock).addErrback(lambda _: b"")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
+from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS
 from hypercache.replication.stamps import milliseconds_of
 from hypercache.resp import share
@@ -65,7 +66,7 @@ class Everywhere:
                 # A key that the storage tier alone has is in no slot here: there a flush is always that of the whole store.
                 if session.clustered and store.backing is None:
                     self._empty_share(session, piece, entry.flushes.encode())
-                elif store.level == "quorum":
+                elif store.level == QUORUM:
                     self._begin_anew(session, piece)
                 else:
                     self._flush(session, piece, entry.flushes.encode())

@@ -15,6 +15,7 @@ from hypercache.errors import (
     RefusedError,
     RequestError,
 )
+from hypercache.levels import ASYNC
 from hypercache.limits import (
     FORWARD_BATCH_BYTES,
     FORWARD_LONG_MAX_BYTES,
@@ -191,7 +192,8 @@ class Forwarding:
                 flags |= CommandFlag.TELLS_OWN
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
-            self._asking(link, session, count, size)(message, answered, timeout=self._timeout, extension=extension)
+            is_kept = self.keeps(session, count, size) and any("write" in each.entry.flags for each in pieces)
+            (link.kept if is_kept else link).ask(message, answered, timeout=self._timeout, extension=extension)
         except MessageTooLargeError as fault:
             refuse(pieces, f"ERR another node holds that key, and does not take so long a command: {fault}")
         except (BusyError, LinkLostError):
@@ -206,7 +208,7 @@ class Forwarding:
         commands = forwarded_batch.commands()
         size = len(commands)
         link = self._link_to(node)
-        if link is None or self.is_full(count, size):
+        if link is None or self.is_full(count, size) or self.keeps(session, count, size):
             self.send(node, session, forwarded_batch.pieces())
             return
 
@@ -218,8 +220,7 @@ class Forwarding:
                 self.take(node, session, forwarded_batch.pieces(), answer)
 
         try:
-            message = wire.Command(session.resp, 0, session.store.name, commands)
-            self._asking(link, session, count, size)(message, answered, timeout=self._timeout)
+            link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
         except (MessageTooLargeError, BusyError, LinkLostError):
             self.send(node, session, forwarded_batch.pieces())
         else:
@@ -227,11 +228,8 @@ class Forwarding:
             self.sent += count
 
     def keeps(self, session: Session, count: int, size: int) -> bool:
-        """Say whether commands are so long that their values are not to come back (`hypercache.net.kept_commands`)."""
-        return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == "async"
-
-    def _asking(self, link: PeerLink, session: Session, count: int, size: int) -> Callable[..., object]:
-        return link.kept.ask if self.keeps(session, count, size) else link.ask
+        """Say whether writes are so long that their values are not to come back (`hypercache.net.kept_commands`)."""
+        return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
 
     def way_to(self, node: int) -> PeerLink | None:
         """Return the link to a member that commands may be sent to; None where there is none."""

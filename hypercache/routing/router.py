@@ -6,6 +6,7 @@ from binascii import crc32
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import (
     FORWARD_RETRY_FIRST_SECONDS,
     FORWARD_RETRY_MAX_SECONDS,
@@ -166,7 +167,7 @@ class Router:
     def owned(self, store: Store) -> bytearray | None:
         """Return 1 for each slot of the store whose commands run here, else 0; None where all do."""
         # Asked once a read of a client: `_quorum_of` and `waiting`, spelt out, are half of it.
-        if self._quorum is not None and store.level != "async":
+        if self._quorum is not None and store.level != ASYNC:
             quorum = self._quorum.of(store)
             if quorum is not None:
                 return quorum.primary.owned
@@ -192,7 +193,7 @@ class Router:
 
     def _quorum_of(self, store: Store) -> QuorumStore | None:
         """Return what there is to know of a store of level quorum; None for one of another level."""
-        return self._quorum.of(store) if self._quorum is not None and store.level != "async" else None
+        return self._quorum.of(store) if self._quorum is not None and store.level != ASYNC else None
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
@@ -241,7 +242,7 @@ class Router:
     def passes_on(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot where nothing more is asked of a client's commands on one key each; else nothing."""
         store: Any = session.store
-        if store.level != "async" or store.guard is not None or store.source is not None:
+        if store.level != ASYNC or store.guard is not None or store.source is not None:
             return ()
         if self._redirects(session) or self.waiting is not None:
             return ()
@@ -258,7 +259,7 @@ class Router:
             return ()
         # Commands of several clients share one answer: a slot without a majority would hold up those of others.
         shares = not (session.forwarded or self._redirects(session))
-        if store.level == "async":
+        if store.level == ASYNC:
             if self.waiting is not None:
                 return ()
         elif self._quorum is None or not self._quorum.serves_all(store):
@@ -416,7 +417,7 @@ class Router:
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
         """Say whether a client that takes what a replica has may have this from here."""
-        if "readonly" not in entry.flags or store.level == "quorum":
+        if "readonly" not in entry.flags or store.level == QUORUM:
             return False
         view = self._ring.view
         return view.own_id in view.holders(slot, self.count_of(store))

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from hypercache.levels import QUORUM
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
     from hypercache.storage.write_behind import WriteBehind
     from hypercache.store import Store
-
-_QUORUM: Final = "quorum"
 
 
 class StoreBacking:
@@ -36,6 +35,6 @@ class StoreBacking:
         Under level ``quorum`` all do: what a majority holds of a slot is compared when its primary changes, and must not be less.
         """
         store = self._store
-        if store.level == _QUORUM or store.arbiter is not None:
+        if store.level == QUORUM or store.arbiter is not None:
             return True
         return not self.settled[slot] or self._queue.is_pending(store.name, key)

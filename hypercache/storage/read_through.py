@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import BackendUnavailableError, DeadlineError
+from hypercache.levels import QUORUM
 from hypercache.limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT
 from hypercache.net.outage import Outage
 from hypercache.resp.running import MUST_WAIT
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     Done = Callable[[str | None], None]
 
 _log = Logger()
-_QUORUM: Final = "quorum"
 UNREADABLE: Final = "TRYAGAIN the storage tier cannot be read now"
 """The error line where a key is missing here and nobody can say whether the storage tier has it."""
 
@@ -108,7 +108,7 @@ class ReadThrough:
 
     def prepare(self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Done) -> bool:
         """Fetch what commands are about to read and the store lacks; of level quorum it lacks nothing that there is."""
-        if store.level == _QUORUM:
+        if store.level == QUORUM:
             return False
         queue = self._queue
         missing = [
@@ -343,7 +343,7 @@ class ReadThrough:
 
     def _put(self, store: Store, record: StoredRecord) -> bool:
         """Take a record: it never beats a record, tombstone or floor that is here (rule 11)."""
-        if store.level == _QUORUM and not _is_news(store, record):
+        if store.level == QUORUM and not _is_news(store, record):
             return False
         if record.value is None:
             return store.apply_delete(record.key, record.stamp)

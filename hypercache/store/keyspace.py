@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import (
     DATABASES_COUNT,
     EVICTION_SAMPLES_COUNT,
@@ -24,7 +25,6 @@ DEFAULT_STORE: Final = "default"
 
 _NODE: Final = ""
 _LEAST_RECORD_BYTES: Final = 32
-_QUORUM: Final = "quorum"
 _RELEASE_STEPS: Final = 16
 """Freeing a flushed shard of a large store takes as long as so many evictions."""
 
@@ -129,7 +129,7 @@ class Keyspace:
         policy: EvictionPolicy,
         ttl_ms: int,
         floor: int = 0,
-        level: str = "async",
+        level: str = ASYNC,
         replicas: int = 0,
         arbiter: Any = None,
         created: int = 0,
@@ -147,7 +147,7 @@ class Keyspace:
             del self.aside[name]
             if found.created not in (0, created):
                 found.discard_all()
-            if level != _QUORUM:
+            if level != QUORUM:
                 floor = max(floor, self._emptied)
             self.stores[name] = found
         store = self.by_name(name, create=True)
@@ -158,7 +158,7 @@ class Keyspace:
         store.apply_flush(floor)
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
-        store.level, store.replicas, store.expires_alone = level, replicas, level != _QUORUM
+        store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
         store.arbiter = arbiter
         if self._owned_of is not None:
             store.owned = self._owned_of(store)

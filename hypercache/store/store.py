@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from xxhash import xxh3_128_intdigest
 
 from hypercache.core import COMPILED
+from hypercache.levels import ASYNC
 from hypercache.limits import (
     AMENDED_VALUE_MIN_BYTES,
     EVICTION_SAMPLES_COUNT,
@@ -193,7 +194,7 @@ class Store(Parted):
         self.maxmemory = maxmemory
         self.ttl_ms = ttl_ms
         self.before_flush: Callable[[Store], None] | None = None
-        self.level = "async"
+        self.level = ASYNC
         self.replicas = 0
         self.created = self.exchanges = 0
         self.awaited: Awaited | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from hypercache.levels import ASYNC
 from hypercache.net.told_handler import ToldHandler
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
@@ -88,7 +89,7 @@ class Filtering:
 
 def _is_complete(store: Store) -> bool:
     """Say whether a key that a store lacks is nowhere else, and whether its readers may hear of a new key a little late."""
-    return store.level == "async" and store.source is None
+    return store.level == ASYNC and store.source is None
 
 
 def _is_proxy(link: PeerLink) -> bool:

@@ -9,6 +9,7 @@ from twisted.logger import Logger
 
 from hypercache.control.state import Level
 from hypercache.errors import HyperCacheError, RequestError
+from hypercache.levels import QUORUM
 from hypercache.limits import (
     FORWARD_TIMEOUT_SECONDS,
     LEASE_SECONDS,
@@ -48,7 +49,6 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
-_QUORUM: Final = str(Level.QUORUM)
 _PATIENCE_SHARE: Final = 0.8
 """A reply is given up so long before whoever forwarded the command gives it up."""
 
@@ -218,11 +218,11 @@ class QuorumStores(Sink):
         return True
 
     def _guard_of(self, store: Store) -> QuorumGuard | None:
-        return self._guards.get(store.name) if store.level == _QUORUM else None
+        return self._guards.get(store.name) if store.level == QUORUM else None
 
     def of(self, store: Any) -> QuorumStore | None:
         """Return this node's part in a store; None where it is of another level."""
-        return self.stores.get(store.name) if store.level == _QUORUM else None
+        return self.stores.get(store.name) if store.level == QUORUM else None
 
     def primaries(self, store: QuorumStore) -> tuple[int, ...]:
         """Return the primary of each slot of a store, as all agree on it."""

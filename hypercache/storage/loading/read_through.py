@@ -19,6 +19,7 @@ import msgspec
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger, LogLevel
 
+from hypercache.levels import QUORUM
 from hypercache.limits import (
     LOADING_ERROR_MAX_BYTES,
     LOADING_KNOWN_MAX_COUNT,
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _RELOADS_MAX_COUNT: Final = 2
-_QUORUM: Final = "quorum"
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -155,7 +155,7 @@ class Loading:
 
     def prepare(self, store: Store, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Waiter) -> bool:
         """Load what commands are about to read and the store lacks; see `hypercache.resp.contracts.Source`."""
-        if store.level == _QUORUM and not all(
+        if store.level == QUORUM and not all(
             _may_write(store, request[at])
             for entry, request in zip(entries, requests, strict=True)
             for at in key_places(entry, request)
@@ -348,7 +348,7 @@ class Loading:
     def _keep(self, load: _Load, found: Any) -> str | None:
         """Put what was found into the store; return the error line where that cannot be."""
         store, key, name = load.store, load.key, (load.store.name, load.key)
-        if store.level == _QUORUM and not _may_write(store, key):
+        if store.level == QUORUM and not _may_write(store, key):
             # Who waits for it is sent to the slot's new primary.
             return None
         now_ms = int(self._wall() * 1000)
