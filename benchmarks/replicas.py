@@ -102,6 +102,8 @@ def _figure(what: str, own: _Asked, peer: _Asked, command: str, depth: int, roun
 
 
 def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> Figure:
+    # The first comparison in the background after writes makes all digests anew.
+    time.sleep(1.5 * seconds)
     before = _spent(nodes), _spent(peers)
     time.sleep(seconds)
     ours, theirs = ((_spent(each) - spent) / seconds / len(each) * 100 for each, spent in zip((nodes, peers), before, strict=True))

@@ -132,6 +132,11 @@ INFLATED_BATCH_BYTES: Final = 1 * MIB
 RATE_BURST_COUNT: Final = 10_000
 JOIN_TIMEOUT_SECONDS: Final = 5.0
 HEARTBEAT_INTERVAL_SECONDS: Final = 0.5
+# A node rests when nothing has happened for so long. It then wakes up once in so many seconds, and sends a member that it hears
+# anyway one heartbeat in so many, which tells its clock.
+REST_AFTER_SECONDS: Final = 2.0
+REST_TICK_SECONDS: Final = 0.5
+REST_HEARTBEATS_COUNT: Final = 4
 LINK_SILENCE_SECONDS: Final = 5.0
 LINK_LINGER_SECONDS: Final = 5.0
 INCUMBENT_SILENCE_SECONDS: Final = 2.0

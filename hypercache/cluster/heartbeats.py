@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 import psutil
 
 from hypercache.errors import RequestError
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, REST_HEARTBEATS_COUNT
 from hypercache.net.duty import Duty
+from hypercache.net.rest import rest_of
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
@@ -36,6 +38,8 @@ class Heartbeats:
 
     A link is cut after ``silence`` seconds without traffic, unless this node itself was blocked for as long: then data may be
     waiting to be read. ``load`` returns hundredths of a per cent.
+
+    A node that rests leaves out most heartbeats to a member that has just sent something else than the answer to one.
     """
 
     def __init__(
@@ -56,6 +60,10 @@ class Heartbeats:
         self._silence = silence
         # At how many beats in a row each link was silent.
         self._silent: dict[PeerLink, int] = {}
+        # When the last heartbeat over each was answered.
+        self._answered: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
+        self._rest = rest_of(clock)
+        self._beats = self._last_load = 0
         self._beat = Duty(self._send, clock)
 
     def start(self) -> None:
@@ -67,7 +75,11 @@ class Heartbeats:
         self._beat.stop()
 
     def _send(self) -> None:
-        message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._load())
+        self._beats += 1
+        is_to_all = not self._rest.is_on or not self._beats % REST_HEARTBEATS_COUNT
+        if is_to_all:
+            self._last_load = self._load()
+        message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
         now = self._clock.seconds()
         known, self._silent = self._silent, {}
         for link in self._membership.links():
@@ -77,8 +89,11 @@ class Heartbeats:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was heard for {self._silence:g} seconds")
-            else:
-                link.request(message).addErrback(_unanswered)
+            elif is_to_all or silence >= self._interval or link.last_heard == self._answered.get(link):
+                link.request(message).addCallbacks(self._note_answer, _unanswered, callbackArgs=(link,))
+
+    def _note_answer(self, _: object, link: PeerLink) -> None:
+        self._answered[link] = link.last_heard
 
 
 def _unanswered(failure: Failure) -> None:

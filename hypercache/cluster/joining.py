@@ -37,7 +37,7 @@ class Joining:
         self._stopped = False
         # Over which a node without a cluster asks to be let in.
         self._asked: PeerLink | None = None
-        self._tending = Duty(self._tend, clock)
+        self._tending = Duty(self._tend, clock, rests=True)
 
     def start(self) -> None:
         """Begin to dial."""

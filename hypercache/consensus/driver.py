@@ -18,8 +18,9 @@ from hypercache.consensus.proposals import Proposals
 from hypercache.consensus.reads import Reads
 from hypercache.consensus.snapshots import Snapshots
 from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
-from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS
-from hypercache.net.duty import since_due
+from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, REST_TICK_SECONDS
+from hypercache.net.duty import since_due, until_due
+from hypercache.net.rest import rest_of
 from hypercache.raft import Raft, Ready, State
 from hypercache.wire.messages import Propose, ReadIndex
 
@@ -100,6 +101,11 @@ class Consensus:
         self._tick_call: Any = None
         self._retry_call: Any = None
         self._next_tick = 0.0
+        self._rest = rest_of(clock)
+        # A leader that rests is heard once in a rest's tick: followers must wait for two of those.
+        self._may_sleep = limits.tick < REST_TICK_SECONDS <= limits.tick * raft.options.election_ticks / 2
+        # Ticks pile up: whoever tells the core anything lets them pass first.
+        self._sleeps = False
         self._seen = self._view()
 
     # Life
@@ -134,6 +140,7 @@ class Consensus:
         Fires with the state machine's answer, when this node has applied it; fails with a BusyError or a NotLeaderError where it
         was certainly not done, with an OutcomeUnknownError where it may have been.
         """
+        self._catch_up()
         answer = self._proposals.propose(data)
         self.stir()
         return answer
@@ -143,6 +150,7 @@ class Consensus:
 
         Fires then: what is read before anything else is let in is linearizable. Fails with a BusyError or a NotLeaderError.
         """
+        self._catch_up()
         ready = self._reads.read()
         self.stir()
         return ready
@@ -155,6 +163,7 @@ class Consensus:
         """
         if self.stopped:
             return
+        self._catch_up()
         if self.leads:
             if isinstance(message, Propose):
                 data = self._machine.prepare(message.data)
@@ -178,6 +187,7 @@ class Consensus:
 
     def hung_up(self, node_id: int) -> None:
         """Take note that the link to a peer ended, and there is no other."""
+        self._catch_up()
         self.raft.hung_up(node_id)
         self.stir()
 
@@ -196,6 +206,7 @@ class Consensus:
         Raises NotLeaderError where this node does not lead, RaftError where the target does not vote, BusyError where a transfer is
         under way.
         """
+        self._catch_up()
         self.raft.transfer_leadership(target)
         self.stir()
 
@@ -206,6 +217,7 @@ class Consensus:
 
     def campaign(self) -> None:
         """Try to lead now. Raises RaftError where this node does not vote."""
+        self._catch_up()
         self.raft.campaign()
         self.stir()
 
@@ -357,15 +369,34 @@ class Consensus:
     # Time
 
     def _tick(self) -> None:
+        self._pass_time()
+        if self.stopped:
+            return
+        seconds = max(0.0, self._next_tick - self._clock.seconds())
+        self._sleeps = self._may_sleep and self._rest.is_on
+        if self._sleeps:
+            self._rest.on_wake(self._wake)
+            seconds = min(seconds + (self.raft.ticks_left - 1) * self._limits.tick, until_due(self._clock, REST_TICK_SECONDS))
+        self._tick_call = self._clock.callLater(seconds, self._tick)
+        if self.raft.has_ready or self._reads.wanted:
+            # Most ticks bring nothing: a turn of the reactor for each would be the most of what an idle node costs.
+            self.stir()
+
+    def _wake(self) -> None:
+        if not self.stopped:
+            self._tick_call.cancel()
+            self._tick()
+
+    def _catch_up(self) -> None:
+        """Let the ticks pass that have piled up: else they would count as silence after what is heard now."""
+        if self._sleeps and not self.stopped:
+            self._pass_time()
+
+    def _pass_time(self) -> None:
         try:
             self._deliver_ticks()
         except Exception as error:  # noqa: BLE001 - a member for whom time stands still neither leads nor follows
             self._fail(error)
-            return
-        self._tick_call = self._clock.callLater(max(0.0, self._next_tick - self._clock.seconds()), self._tick)
-        if self.raft.has_ready or self._reads.wanted:
-            # Most ticks bring nothing: a turn of the reactor for each would be the most of what an idle node costs.
-            self.stir()
 
     def _deliver_ticks(self) -> None:
         """Let the ticks pass that are due, those of a pause too: a lease may have ended in it."""

@@ -8,7 +8,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.limits import DUTY_REPORTS_SECONDS
+from hypercache.limits import DUTY_REPORTS_SECONDS, REST_TICK_SECONDS
+from hypercache.net.rest import rest_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,6 +29,17 @@ def since_due(clock: Any, interval: float) -> float:
     return 0.0 if began is None else (clock.seconds() - began) % interval
 
 
+def until_due(clock: Any, interval: float) -> float:
+    """Return in how many seconds that is due next."""
+    return _until(since_due(clock, interval), interval)
+
+
+def _until(since: float, interval: float) -> float:
+    left = interval - since
+    # Else it is this time that is due.
+    return left if left >= interval * _ROUNDING else left + interval
+
+
 class Duty:
     """A periodic duty, which no exception ends.
 
@@ -37,9 +49,11 @@ class Duty:
 
     Args:
         work: does it; where it returns a Deferred, the next time is not before that has fired.
+        rests: whether it is done only once in `REST_TICK_SECONDS` while the process rests (`hypercache.net.rest`).
     """
 
-    def __init__(self, work: Callable[[], Any], clock: Any) -> None:
+    def __init__(self, work: Callable[[], Any], clock: Any, *, rests: bool = False) -> None:
+        self._rest = rest_of(clock) if rests else None
         self._work = work
         self._clock = clock
         self._interval = 0.0
@@ -74,12 +88,17 @@ class Duty:
 
     def _wait(self) -> None:
         """Have the next time come; those that have passed meanwhile are left out."""
-        interval = self._interval
-        rest = interval - (self._clock.seconds() - self._began) % interval
-        if rest < interval * _ROUNDING:
-            # It is this time that is due then.
-            rest += interval
-        self._call = self._clock.callLater(rest, self._do)
+        if self._rest is not None and self._rest.is_on:
+            self._rest.on_wake(self._wake)
+            seconds = until_due(self._clock, REST_TICK_SECONDS)
+        else:
+            seconds = _until((self._clock.seconds() - self._began) % self._interval, self._interval)
+        self._call = self._clock.callLater(seconds, self._do)
+
+    def _wake(self) -> None:
+        if self._call is not None:
+            self._call.cancel()
+            self._wait()
 
     def _do(self) -> None:
         self._call = None

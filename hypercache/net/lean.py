@@ -28,6 +28,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache.core import COMPILED
 from hypercache.net.direct_send import DirectConnector, DirectSend
+from hypercache.net.rest import Rest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,7 +72,9 @@ class LeanReactor:
 
     Attributes:
         ends_turns: what is put off for no time while sockets are served runs when they all are.
+        alone: as given.
         began: when it was made, by its own clock.
+        rest: whether the process rests; whatever is read may end that.
         door: serves clients' connections in compiled code, those that it was given; None where there is none.
     """
 
@@ -79,10 +82,11 @@ class LeanReactor:
 
     def __init__(self, reactor: Any, *, alone: bool = False) -> None:
         self._reactor = reactor
-        self._alone = alone
+        self.alone = alone
         # It is asked for with each request: `__getattr__` would be the dearest part of that.
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
+        self.rest = Rest(self)
         self._epoll = select.epoll()
         self.door = door_of(self._epoll.fileno(), alone=alone)
         self._masks: dict[int, int] = {}
@@ -240,7 +244,9 @@ class LeanReactor:
         """Serve the sockets that are ready; while they keep coming, and no timer is due, go on with that."""
         door = self.door
         self._turn()
-        if self._alone and door is not None and door.lively:
+        if self.rest.is_on:
+            self.rest.look()
+        if self.alone and door is not None and door.lively:
             end = self.seconds() + JOINED_SECONDS
             while door.lively and not self._epoll.closed:
                 timeout = self._reactor.timeout()

@@ -141,6 +141,13 @@ class Raft:
         return isinstance(self.role, Leader) or self._contact < self.options.election_ticks
 
     @property
+    def ticks_left(self) -> int:
+        """How many ticks may be given at once without making a campaign late; a leader's heartbeats are late by them."""
+        if isinstance(self.role, Leader) or not self.promotable:
+            return self.options.election_ticks
+        return max(1, self._timeout - self._elapsed)
+
+    @property
     def progress(self) -> Mapping[int, Progress]:
         """A leader's followers, with `match` and `next` of each; empty on another node."""
         return self.role.progress if isinstance(self.role, Leader) else {}

@@ -34,32 +34,36 @@ class Clocks:
 
     Args:
         skew_max_ms: by how much a stamp may be ahead, in milliseconds.
+        steady: returns seconds that no setting of the clock changes: a step of it is then noticed before a member is heard again.
     """
 
-    def __init__(self, keyspace: Keyspace, changes: Changes, *, wall: Callable[[], float], skew_max_ms: int) -> None:
+    def __init__(
+        self, keyspace: Keyspace, changes: Changes, *, wall: Callable[[], float], skew_max_ms: int, steady: Callable[[], float]
+    ) -> None:
+        self._steady = steady
         self._keyspace = keyspace
         self._changes = changes
         self._wall = wall
         self._skew_max_ms = skew_max_ms
-        # By member that is linked: how far this clock is ahead of its, in milliseconds.
-        self._ahead: dict[int, int] = {}
+        # By member that is linked: how far its clock is ahead of the steady one, in milliseconds.
+        self._offsets: dict[int, int] = {}
         self._refusal = ""
 
     # What is heard
 
     def heard(self, node_id: int, now_ms: int) -> None:
         """Take what a member says the time is, Unix milliseconds."""
-        if node_id in self._ahead:
-            self._ahead[node_id] = self._now_ms() - now_ms
+        if node_id in self._offsets:
+            self._offsets[node_id] = now_ms - self._steady_ms()
 
     def link_up(self, link: PeerLink) -> None:
         """Take the clock in the greeting of a member; base peers tell none."""
         if link.greeting is not None:
-            self._ahead[link.node_id] = self._now_ms() - (link.greeting.clock >> _HLC_BITS)
+            self._offsets[link.node_id] = (link.greeting.clock >> _HLC_BITS) - self._steady_ms()
 
     def link_down(self, link: PeerLink) -> None:
         """Forget the clock of a member that is away."""
-        self._ahead.pop(link.node_id, None)
+        self._offsets.pop(link.node_id, None)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Go on: it is the same member."""
@@ -68,9 +72,9 @@ class Clocks:
 
     def refusal(self) -> str:
         """Return the error line to writes that would be run here; empty where they may be."""
-        behind = [ahead for ahead in self._ahead.values() if ahead > self._skew_max_ms]
+        behind = [ahead for ahead in self._ahead() if ahead > self._skew_max_ms]
         before, self._refusal = self._refusal, ""
-        if 2 * len(behind) > len(self._ahead):
+        if 2 * len(behind) > len(self._offsets):
             self._refusal = _AHEAD.format(seconds=min(behind) // 1000)
         if self._refusal and not before:
             _log.error("no writes are taken: {reason}", reason=self._refusal.partition(" ")[2])
@@ -102,8 +106,16 @@ class Clocks:
 
     @property
     def _is_agreed(self) -> bool:
-        agreeing = sum(abs(ahead) <= self._skew_max_ms for ahead in self._ahead.values())
-        return 2 * agreeing > len(self._ahead)
+        agreeing = sum(abs(ahead) <= self._skew_max_ms for ahead in self._ahead())
+        return 2 * agreeing > len(self._offsets)
+
+    def _ahead(self) -> list[int]:
+        """Return how far this clock is ahead of each member's, in milliseconds."""
+        own = self._now_ms() - self._steady_ms()
+        return [own - offset for offset in self._offsets.values()]
+
+    def _steady_ms(self) -> int:
+        return int(self._steady() * 1000)
 
     def _now_ms(self) -> int:
         return int(self._wall() * 1000)

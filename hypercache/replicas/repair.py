@@ -29,6 +29,7 @@ from hypercache.limits import (
     TOMBSTONE_SETTLE_SECONDS,
 )
 from hypercache.net.duty import Duty
+from hypercache.net.rest import rest_of
 from hypercache.replicas.anti_entropy import is_synced, settle
 from hypercache.replication.stamps import make_stamp
 from hypercache.ring import NOBODY
@@ -103,7 +104,8 @@ class Repair:
         # (member, store, slot) that differed: when that was, the own digest then, how often.
         self._doubts: dict[tuple[int, str, int], tuple[float, int, int]] = {}
         anti_entropy.replicator.ring.changed.append(self._ring_changed)
-        self._call = Duty(self._turn, anti_entropy.clock)
+        self._call = Duty(self._turn, anti_entropy.clock, rests=True)
+        self._rest = rest_of(anti_entropy.clock)
         # The next part of what is due.
         self._soon: Any = None
 
@@ -161,8 +163,9 @@ class Repair:
                     break
             else:
                 return True
-        # A round that takes longer than it should goes on: nothing is left out for that.
-        left = max(0.0, self._total * (1 - (now - self._began) / self._interval))
+        # A round that takes longer than it should goes on: nothing is left out for that. At rest it is done at once, so that
+        # members are woken once for it.
+        left = 0.0 if self._rest.is_on else max(0.0, self._total * (1 - (now - self._began) / self._interval))
         records = 0
         while len(self._chunks) > left and records < REPAIR_RECORDS_COUNT:
             name, slots, members, jointly = self._chunks.popleft()

@@ -119,6 +119,11 @@ class Changes:
         if self.active and not self._scheduled and (self._told or self._lapsed_by or self.awaited() or self._has_changed()):
             self.poke()
 
+    def look_at_logged(self) -> None:
+        """Entries of the log may have changed keys: tell that at the end of this turn of the reactor, if a sink wants to hear."""
+        if self._lapsed_by:
+            self.poke()
+
     def _has_changed(self) -> bool:
         for store in self._keyspace.stores.values():
             if store.dirty or store.received or store.floor != self._floors.get(store.name, 0):

@@ -15,12 +15,13 @@ from hypercache.consensus.stores.replaying import Replayer
 from hypercache.discovery import log_plugins
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
-from hypercache.limits import EXPIRY_TICK_SECONDS, TENDING_PAUSE_SECONDS, TENDING_STEP_SECONDS
+from hypercache.limits import EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, TENDING_PAUSE_SECONDS, TENDING_STEP_SECONDS
 from hypercache.net.admin.exposition import Exposition
 from hypercache.net.admin.http import AdminResource, admin_site
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.cluster_door import ClusterDoor
 from hypercache.net.duty import Duty
+from hypercache.net.rest import rest_of
 from hypercache.replication.apply import Applier
 from hypercache.resp import ServerContext
 from hypercache.roles.agreement import Agreement
@@ -99,7 +100,8 @@ class NodeService(Role):
         self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), control.status)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
-        self._tending = Duty(self._tend, reactor)
+        self._tending = Duty(self._tend, reactor, rests=True)
+        self._rest = rest_of(reactor)
         self._next_step: IDelayedCall | None = None
 
     # The parts
@@ -163,7 +165,7 @@ class NodeService(Role):
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
         agreement.settled = sharing.quorum.applied
-        agreement.logged.touched = self.replication.changes.poke
+        agreement.logged.touched = self.replication.changes.look_at_logged
         return agreement
 
     def _make_peering(self) -> Peering:
@@ -247,6 +249,9 @@ class NodeService(Role):
         await self.ports.listen("cluster", self.peering.port_factory)
         self.peering.join(self.ports.host_of("cluster"), *self.ports.told_to_clients())
         self.agreement.start()
+        if getattr(self._reactor, "alone", False):
+            # A program that embeds a node asks it without a socket.
+            self._rest.activity = self._activity
         self._tending.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
@@ -298,6 +303,24 @@ class NodeService(Role):
         self.clients.sample_rates()
         if self._next_step is None:
             self._tend_some()
+        self._rest.look()
+
+    def _activity(self) -> object:
+        """Return what changes when this node is asked, or its keys, links or log change; None while something is due soon."""
+        consensus, server = self.agreement.control.consensus, self.clients.server
+        if consensus is None or not consensus.raft.leader:
+            return None
+        if server.pause_until_ms or server.aside.away or self._next_step is not None:
+            return None
+        due_ms = (time.time() + 2 * REST_TICK_SECONDS) * 1000
+        changes = 0
+        for store in self.keyspace.all_stores():
+            if store.soonest <= due_ms:
+                return None
+            changes += store.table.changes
+        raft = consensus.raft
+        asked = self.clients.bytes_in, server.commands_processed
+        return asked, changes, raft.term, raft.log.last_index, raft.commit, *self.peering.peers.links
 
     def _tend_some(self) -> None:
         self._next_step = None

@@ -81,7 +81,11 @@ class Sharing:
         self.handover = self.replication.handover  # the slots that it has yet to take over from who served them
         # How far its clock is from those of others.
         self.clocks = Clocks(
-            keyspace, self.replication.changes, wall=wall, skew_max_ms=int(settings.replication.clock_skew_max * 1000)
+            keyspace,
+            self.replication.changes,
+            wall=wall,
+            skew_max_ms=int(settings.replication.clock_skew_max * 1000),
+            steady=reactor.seconds,
         )
         self.quorum = QuorumStores(
             identity.boot,

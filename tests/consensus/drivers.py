@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hypercache.consensus.driver import Consensus, ConsensusLimits
+from hypercache.net.rest import Rest
 from hypercache.raft import Configuration, HardState, Options, Raft, SnapshotMeta, snapshot_header
 from hypercache.wire.messages import LogEntry
 
@@ -224,6 +225,7 @@ class Group:
         patience: float = 5.0,
     ) -> None:
         self.clock = Clock()
+        self.clock.began, self.clock.rest = 0.0, Rest(self.clock)
         self.cut: set[int] = set()
         configuration = Configuration(tuple(range(1, size + 1)))
         limits = ConsensusLimits(tick=TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=patience)

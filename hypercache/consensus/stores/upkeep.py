@@ -38,7 +38,7 @@ class RaftUpkeep:
         self._stores = stores
         self._wall = wall
         self._proposed = False
-        self._loop = Duty(self.look, clock)
+        self._loop = Duty(self.look, clock, rests=True)
 
     def start(self) -> None:
         """Begin to look."""

@@ -50,6 +50,7 @@ class NodeCollector(Collector):
             figures.INFO.name, "Which node this is.", value={key: str(node[key]) for key in ("name", "id", "version")}
         )
         yield _family(figures.BOOT, value=node["boot"])
+        yield _family(figures.RESTING, value=node.get("resting", 0))
         for name, section in figures.SECTIONS.items():
             if name in told:
                 yield from _of_section(section, told[name])

@@ -48,6 +48,7 @@ _HISTOGRAM: Final = Kind.HISTOGRAM
 
 INFO: Final = Figure("", "hypercache_node", _GAUGE, "1; the labels name, id and version say which node this is.")
 BOOT: Final = Figure("boot", "hypercache_node_boot", _GAUGE, "How often the node has started with its data directory.")
+RESTING: Final = Figure("resting", "hypercache_node_resting", _GAUGE, "1 while the node rests, since nobody asks it.")
 STATES: Final = Figure("states", "hypercache_links", _GAUGE, "Links to peers, by the state of their life cycle.")
 UNFINISHED: Final = Figure(
     "unfinished_bytes",

@@ -107,6 +107,9 @@ class _Site(Site):
     def log(self, request: Any) -> None:
         """Write no line: probes and scrapes come all the time."""
 
+    def startFactory(self) -> None:
+        """Keep no time for such lines either: that would wake the process every second."""
+
 
 class _Bounded(WrappingFactory):
     """Holds so many connections at once: the oldest ends when another comes."""
