@@ -425,6 +425,10 @@ RAFT_APPEND_MAX_BYTES: Final = 1 * MIB
 RAFT_GATHER_BYTES: Final = 16 * KIB
 RAFT_GATHER_SECONDS: Final = 0.005
 RAFT_GATHER_AGAIN_SECONDS: Final = 0.0005
+# Followers that no majority needs are sent entries so late, or once these have so many bytes. A write waits as long where one
+# that is needed stalls.
+RAFT_SPARED_SECONDS: Final = 0.01
+RAFT_SPARED_MAX_BYTES: Final = 64 * KIB
 RAFT_INFLIGHT_MAX_COUNT: Final = 128
 RAFT_INFLIGHT_MAX_BYTES: Final = 8 * MIB
 RAFT_UNCOMMITTED_MAX_BYTES: Final = 64 * MIB

@@ -18,7 +18,7 @@ from hypercache.consensus.proposals import Proposals
 from hypercache.consensus.reads import Reads
 from hypercache.consensus.snapshots import Snapshots
 from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
-from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
 from hypercache.net.duty import since_due, until_due
 from hypercache.net.rest import rest_of
 from hypercache.raft import Raft, Ready, State
@@ -100,6 +100,7 @@ class Consensus:
         self._turn_call: Any = None
         self._tick_call: Any = None
         self._retry_call: Any = None
+        self._withheld_call: Any = None
         self._next_tick = 0.0
         self._rest = rest_of(clock)
         # A leader that rests is heard once in a rest's tick: followers must wait for two of those.
@@ -126,7 +127,7 @@ class Consensus:
         if self.stopped:
             return
         self.stopped = True
-        for call in (self._turn_call, self._tick_call, self._retry_call):
+        for call in (self._turn_call, self._tick_call, self._retry_call, self._withheld_call):
             if call is not None and call.active():
                 call.cancel()
         self._proposals.stop()
@@ -271,6 +272,8 @@ class Consensus:
         except Exception as error:  # noqa: BLE001 - the state machine and the core must not go on half done
             self._fail(error)
             return
+        if self._withheld_call is None and raft.withholds and not self.stopped:
+            self._withheld_call = self._clock.callLater(RAFT_SPARED_SECONDS, self._send_withheld)
         self._snapshots.make_if_due()
         view = self._view()
         if view != self._seen:
@@ -282,6 +285,11 @@ class Consensus:
                 self._reads.leader_changed()
                 self.stir()
             self.changed()
+
+    def _send_withheld(self) -> None:
+        self._withheld_call = None
+        self.raft.send_withheld()
+        self.turn()
 
     def _do(self, ready: Ready) -> None:
         # What peers must do takes longest, then the disk: both work while the rest of the turn is done.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConfigurationError
+from hypercache.limits import RAFT_SPARED_MAX_BYTES
 from hypercache.raft import Options
 
 if TYPE_CHECKING:
@@ -28,5 +29,6 @@ def raft_options(settings: Settings) -> Options:
         election_ticks=election,
         heartbeat_ticks=_QUIET_TICKS if election >= _QUIET_TICKS * _ELECTION_HEARTBEATS_MIN_COUNT else 1,
         prompt_commits=False,
+        spared_max_bytes=RAFT_SPARED_MAX_BYTES,
         lease_ticks=max(1, election * 3 // 4) if raft.lease else 0,
     )

@@ -278,6 +278,17 @@ class Raft:
             self._changed = True
             self.role.replication.await_commit(self.log.committed)
 
+    @property
+    def withholds(self) -> bool:
+        """Whether the last `ready` has left out entries for followers that no majority needs (`Options.spared_max_bytes`)."""
+        return isinstance(self.role, Leader) and bool(self.role.replication.withheld)
+
+    def send_withheld(self) -> None:
+        """Have the next `ready` send them."""
+        if isinstance(self.role, Leader) and self.role.replication.withheld:
+            self._changed = True
+            self.role.replication.send_withheld()
+
     def compact(self, index: int, keep: int = 0) -> None:
         """Drop the log up to an applied index of which a durable snapshot exists.
 

@@ -63,10 +63,12 @@ class Leader:
         if options.check_quorum and self._ticks % options.election_ticks == 0 and not self._quorum_active():
             raft.become_follower(raft.term, 0)
             return
+        self.replication.race()
         if self._ticks % options.heartbeat_ticks == 0:
             self.replication.heartbeat()
         else:
             self.replication.tell_commits()
+            self.replication.send_withheld()
 
     def _quorum_active(self) -> bool:
         active = {node: int(progress.active) for node, progress in self.progress.items()}

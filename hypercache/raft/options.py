@@ -28,6 +28,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             no other (dissertation, sections 6.2 and 4.2.3).
         prompt_commits: whether every follower hears of each commit at once. Else those do that wait for it, for an entry that they
             proposed or a read, and others with the next entries or heartbeat; that saves two messages in four.
+        spared_max_bytes: entries of up to this size are withheld from followers that no majority needs, until the next tick or
+            `Raft.send_withheld`; 0 for none. They then take many in one message, and with one fsync ("thrifty", as in EPaxos).
         lease_ticks: how long after a majority was heard a leader answers reads without asking again (dissertation, section 6.4.1);
             0 for never. Needs `check_quorum`, and ticks that no member's clock stretches by more than
             ``(election_ticks - 1) / lease_ticks``.
@@ -48,6 +50,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     pre_vote: bool = True
     check_quorum: bool = True
     prompt_commits: bool = True
+    spared_max_bytes: int = 0
     lease_ticks: int = 0
     append_max_bytes: int = RAFT_APPEND_MAX_BYTES
     inflight_max_count: int = RAFT_INFLIGHT_MAX_COUNT

@@ -43,6 +43,7 @@ class Progress:
         "acked_exchange",
         "acked_tick",
         "active",
+        "arrival",
         "awaited",
         "chunk_end",
         "chunk_exchange",
@@ -61,6 +62,7 @@ class Progress:
 
     def __init__(self, next_index: int, since: int = 0) -> None:
         self.match = 0  # the highest index known to be durable there
+        self.arrival = 0  # when it said so, in the order of all followers' answers
         self.next = next_index  # the next index to send
         self.state = ProgressState.PROBE
         self.paused = False  # while probing: whether the probe is on its way; while sending a snapshot: whether a chunk is

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.raft.log import UNKNOWN_TERM
 from hypercache.raft.progress import Progress, ProgressState, Request
+from hypercache.raft.quorum import majority
 from hypercache.raft.snapshot import HAVE_ALL
 from hypercache.wire.messages import AppendEntries, InstallSnapshot
 
@@ -23,12 +24,15 @@ _SNAPSHOT: Final = ProgressState.SNAPSHOT
 class Replication:
     """The followers of one leader."""
 
-    __slots__ = ("_raft", "progress", "tick")
+    __slots__ = ("_answers", "_race", "_raft", "progress", "tick", "withheld")
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self.progress: dict[int, Progress] = {}  # by id, without the leader itself
         self.tick = 0  # the leader's count of ticks
+        self.withheld: list[Progress] = []  # the followers from whom the last `flush` has withheld entries
+        # The entry that all are sent at once, and how many answers have brought news.
+        self._race = self._answers = 0
 
     def follow(self, members: Iterable[int], next_index: int) -> None:
         """Send the log to these nodes and to nobody else."""
@@ -62,15 +66,48 @@ class Replication:
             progress.awaited = max(progress.awaited, index)
 
     def flush(self) -> None:
-        """Send each follower what it lacks."""
+        """Send each follower what it lacks, unless that may wait."""
+        self.withheld = []
         for node, progress in self.progress.items():
             if progress.state is _REPLICATE:
-                self._replicate(node, progress)
+                if self._is_spared(node, progress):
+                    self.withheld.append(progress)
+                else:
+                    self._replicate(node, progress)
             elif progress.state is _PROBE:
                 if progress.due or not progress.paused:
                     self._probe(node, progress)
             else:
                 self._send_chunk(node, progress)
+
+    def send_withheld(self) -> None:
+        """Let the followers hear in this turn what was withheld from them."""
+        for progress in self.withheld:
+            progress.due = True
+
+    def race(self) -> None:
+        """Send the next entry to all at once: who answers first is the one that is needed from then on."""
+        self._race = self._raft.log.last_index + 1
+
+    def _is_spared(self, node: int, progress: Progress) -> bool:
+        """Say whether entries may wait: the follower itself waits for none, and enough voters are ahead of it to commit them."""
+        raft = self._raft
+        log, most = raft.log, raft.options.spared_max_bytes
+        if not most or progress.due or progress.awaited > progress.commit_sent:
+            return False
+        last, configuration = log.last_index, log.configuration
+        if not log.first_index <= progress.next <= last or configuration.joint or log.bytes_between(progress.next - 1, last) > most:
+            return False
+        if node not in configuration.voters:
+            return True
+        if progress.next <= self._race <= last:
+            return False
+        # Of two that hold as much the one is ahead that said so first. One that stalls falls behind, and so is replaced.
+        rank, ahead = (progress.match, -progress.arrival, node), 0
+        for voter in configuration.voters:
+            other = self.progress.get(voter)
+            ahead += other is None or (other.state is _REPLICATE and (other.match, -other.arrival, voter) > rank)
+        return ahead >= majority(len(configuration.voters))
 
     def _replicate(self, node: int, progress: Progress) -> None:
         log = self._raft.log
@@ -159,7 +196,10 @@ class Replication:
         """Return up to where the log may be dropped although a snapshot of ``index`` exists.
 
         Who is being sent an older snapshot needs what follows it, or it would have to be sent the next one, and so on for ever.
+        Entries that are withheld are needed, too.
         """
+        for progress in self.withheld:
+            index = min(index, progress.next - 1)
         since = self.tick - self._raft.options.election_ticks
         for progress in self.progress.values():
             if progress.snapshot.index and progress.acked_tick > since:
@@ -192,6 +232,8 @@ class Replication:
         elif index > log.last_index or log.term_of(index) not in (message.conflict_term, UNKNOWN_TERM):
             return False
         news = progress.matched(index)
+        if news:
+            progress.arrival = self._answers = self._answers + 1
         if progress.state is _PROBE or (progress.state is _SNAPSHOT and progress.match >= log.first_index - 1):
             progress.replicate()
         return news

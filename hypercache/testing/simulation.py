@@ -112,6 +112,7 @@ def mixed(seed: int) -> Scenario:
         lease_ticks=_LEASE_TICKS if lease else 0,
         append_max_bytes=chance.choice((200, 1000, 100_000)),
         inflight_max_count=chance.choice((1, 4, 64)),
+        spared_max_bytes=1000 * (seed % 2),
         chunk_bytes=1024,
     )
     faults = Faults(

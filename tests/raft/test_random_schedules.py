@@ -130,6 +130,7 @@ class Schedule:
             pre_vote=seed.random() < 0.7 or careful,
             check_quorum=seed.random() < 0.7 or careful,
             catch_up_max_bytes=seed.choice((1, 1000)),
+            spared_max_bytes=100 * (number % 2),
         )
         self.nodes = {node_id: Machine(node_id, seed, options) for node_id in NODES}
         self.network: list[tuple[int, Outbound]] = []
