@@ -599,7 +599,7 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
     if pending.missing:
         return False
     engine.pending = None
-    engine.waits = engine.other.stalled
+    engine.waits = len(<list>engine.other.stalled_requests) > 0
     if engine.relays:
         engine.session.seen = (<Post>engine.router.post).reads.number
     if pending.reads is not None:

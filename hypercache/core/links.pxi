@@ -155,7 +155,7 @@ cdef class PeerLine:
         cdef int taken = 0
         while at < size:
             begin = at
-            if self.table is None and self.link.ended:
+            if self.table is None and self.link.peer.ended:
                 return size
             status = self.read(data + at, size - at, &frame)
             if status == WHOLE and self.is_taken(frame.type) and self.take(&frame):

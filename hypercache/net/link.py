@@ -234,6 +234,7 @@ class PeerLink(SendingLink):
     def entered(self, state: LinkState) -> None:
         """Take note of a new state, and of how long it may last."""
         self.state = state
+        self.usable = state is LinkState.CONNECTED
         settings = self.factory.settings
         limits = {
             LinkState.HANDSHAKING: settings.hello_timeout,

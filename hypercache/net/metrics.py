@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING, Annotated, Final, get_type_hints
 
 from hypercache.net.latency import PERCENTILES, Latency
@@ -78,20 +79,15 @@ class MessageMetrics(LinkCounters):
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._meters: dict[int, Meter] = {}
+        self._meters: defaultdict[int, Meter] = defaultdict(Meter)
+        # Returns the figures of a type; without a step in Python, since it is asked for each message.
+        self.meter = self._meters.__getitem__
 
     def __iter__(self) -> Iterator[tuple[str, Meter]]:
         """Yield the figures of each type that was sent or received, under the name of its class."""
         for message_type, meter in sorted(self._meters.items()):
             cls = self._schema.by_type(message_type)
             yield cls.__name__ if cls is not None else f"Unknown_{message_type:02x}", meter
-
-    def meter(self, message_type: int) -> Meter:
-        """Return the figures of a type."""
-        meter = self._meters.get(message_type)
-        if meter is None:
-            meter = self._meters[message_type] = Meter()
-        return meter
 
     def message_stats(self) -> dict[str, int | float]:
         """Return the figures of each type, ``Heartbeat_sent`` for one.

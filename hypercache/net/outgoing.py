@@ -198,7 +198,7 @@ class Outgoing:
             self._scheduled = self._clock.callLater(self._limits.delay, self._end_turn)
 
     def put_made(self, frames: bytes, *, at_once: bool) -> None:
-        """Add frames of version 0x02 that compiled code has made.
+        """Add frames of version 0x02 that are made already, by compiled code most of all.
 
         Args:
             frames: the frames.
@@ -331,7 +331,7 @@ class Outgoing:
         self._turn_bytes = self.patient = 0
 
     def _flush(self, *, everything: bool = False) -> None:
-        """Write in batches until there is nothing left or no room: the one place that writes.
+        """Write in batches until there is nothing left or no room.
 
         What is put in meanwhile, by whoever hears of room or makes bytes of frames, is written by the same loop.
         """

@@ -12,6 +12,7 @@ from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYT
 from hypercache.net.exchanges import Exchanges, Sink, sink_of
 from hypercache.net.kept_commands import KeptCommands
 from hypercache.net.lifecycle import LinkState
+from hypercache.net.outgoing import Outgoing, encode_frames
 from hypercache.net.streams import Stream, Streams
 from hypercache.net.transfers import Departures, transfer_seconds
 from hypercache.wire import Capability, Extension
@@ -23,7 +24,6 @@ from hypercache.wire.parts import Payload, Pieces, joined
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.net.outgoing import Outgoing
     from hypercache.net.peer import PeerFactory
     from hypercache.wire import Message
 
@@ -36,6 +36,7 @@ class SendingLink(Protocol):
 
     Attributes:
         state: where in its life cycle it is.
+        usable: requests may be sent: the link is connected, and not on its way down.
         extended: Hello agreed on version 0x02.
         capabilities: what both sides can do.
         address: where it is connected from or to.
@@ -55,6 +56,7 @@ class SendingLink(Protocol):
         self.factory = factory
         self.dialled = dialled
         self.state = LinkState.DISCONNECTED
+        self.usable = False
         self.extended = False
         self.capabilities = Capability(0)
         self.address = "?"
@@ -78,11 +80,6 @@ class SendingLink(Protocol):
     def writable(self) -> bool:
         """Whether the transport takes more; while it does not, nothing but answers should be sent."""
         return self.connected_now and self.outgoing.writable
-
-    @property
-    def usable(self) -> bool:
-        """Whether requests may be sent: the link is connected, and not on its way down."""
-        return self.state is LinkState.CONNECTED
 
     def send(self, message: Message, extension: Extension | None = None) -> None:
         """Send a message: with what this read makes, or at the end of this turn of the reactor.
@@ -254,6 +251,19 @@ class SendingLink(Protocol):
                 self.outgoing.put((message_type, payload))
         else:
             self.put(b"".join(payloads))  # type: ignore[arg-type]
+
+    def ask_made(self, message_type: int, answer_type: int, number: int, frame: bytes, sink: Sink) -> None:
+        """Send a request of an extended link that is a whole frame already, as several links are sent; only while `takes_made`.
+
+        It leaves at once, or with the answers to a read that is under way. The arguments and errors are as of `ask_run`.
+        """
+        self._expect(message_type, number, answer_type, sink, self.factory.settings.bulk_timeout)
+        self.outgoing.put_made(frame, at_once=not self.outgoing.batching)
+
+    def takes_made(self, message_type: int, frame: bytes) -> bool:
+        """Say whether a frame can go as it is: no layer works on it, it need not travel in parts, and is not to wait for others."""
+        is_plain = self.outgoing.encode is encode_frames and not self.factory.settings.batch.delay
+        return is_plain and len(frame) <= self.longest[message_type]
 
     def check_room(self) -> None:
         """Say whether a request may be sent.

@@ -34,6 +34,7 @@ class Taking:
     Attributes:
         peer: the link.
         exchanges, outgoing, receive, note_unfinished: the link's.
+        handler_for: the router's.
         line: takes the frames.
     """
 
@@ -47,6 +48,7 @@ class Taking:
         "_factory",
         "_link",
         "exchanges",
+        "handler_for",
         "line",
         "note_unfinished",
         "outgoing",
@@ -64,6 +66,7 @@ class Taking:
         self.exchanges = link.exchanges
         self.outgoing = link.outgoing
         self.receive = link.receive
+        self.handler_for = link.factory.router.handler_for
         self.note_unfinished = link.note_unfinished
         self.line: Any = PeerLine(self, link.decoder.limits, link.extended, link.dataReceived if link.is_sealed else None)
         transport = link.transport
@@ -96,18 +99,9 @@ class Taking:
         held = self._decoder.pending_bytes
         return held and (self._decoder.awaited_bytes or HEADER_BYTES) - held
 
-    @property
-    def ended(self) -> bool:
-        """Whether nothing more is handled."""
-        return self._link.ended
-
     def took(self, message_type: int, count: int, seconds: float) -> None:
         """Count messages of a type, each of which took so long."""
         self._factory.metrics.meter(message_type).handled(count, count * seconds)
-
-    def handler_for(self, message_type: int) -> Any:
-        """Return who takes a type."""
-        return self._factory.router.handler_for(message_type)
 
     def changed(self) -> None:
         """Have told what a message has changed, if somebody wants to hear of it."""

@@ -110,10 +110,18 @@ class PeerFeed:
         """Whether the member can be told of records at once (`tell`)."""
         return self.feed.takes_runs and self.usable
 
-    def tell(self, store: Store, told: Framed, run: Alike, number: int) -> None:
-        """Tell of some records, as other members are told; the arguments are those of `hypercache.replication.feed.Feed.tell`."""
-        assert self.link is not None
-        self._ask(self.link, number, self.feed.tell(store, told, run, number))
+    def tell(self, store: Store, told: Framed, run: Alike, number: int, frame: bytes) -> None:
+        """Tell of some records, as other members are told by that frame; else as `hypercache.replication.feed.Feed.tell`."""
+        link = self.link
+        assert link is not None
+        payloads = self.feed.tell(store, told, run, number)
+        if len(payloads) > 1 or not link.takes_made(ReplicateData.TYPE, frame):
+            self._ask(link, number, payloads)
+            return
+        try:
+            link.ask_made(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self._answered)
+        except RequestError:
+            self._failed(number)
 
     def _ask(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:

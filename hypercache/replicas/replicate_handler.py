@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from hypercache.replicas.joint_answers import JointAnswers
     from hypercache.replication.apply import Applier
 
+# Plain ints: an enum takes several calls to compare, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
+_JOINT_ANSWERS: Final = int(Capability.JOINT_ANSWERS)
 
 
 @implementer(IMessageHandler)
@@ -47,7 +49,7 @@ class ReplicateHandler:
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
         """Return where compiled code puts records, as `Applier.open_run`; None where the message is for `handle`."""
-        if self._joint is None or not link.capabilities & Capability.JOINT_ANSWERS:
+        if self._joint is None or not int(link.capabilities) & _JOINT_ANSWERS:
             return None
         try:
             found = self._applier.open_run(str(name, "utf-8"), size, now_ms)
@@ -90,7 +92,7 @@ class ReplicateHandler:
             joint is not None
             and message.operation == _RECORDS
             and extension.exchange is not None
-            and link.capabilities & Capability.JOINT_ANSWERS
+            and int(link.capabilities) & _JOINT_ANSWERS
         ):
             joint.answer(link, extension.exchange)
             return None

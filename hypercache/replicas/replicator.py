@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -13,6 +14,7 @@ from zope.interface import implementer
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
+from hypercache.net.outgoing import encode_frames
 from hypercache.replicas.peer_feed import PeerFeed
 from hypercache.replicas.remote_eviction import RemoteEviction
 from hypercache.replication.changes import Sink
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from hypercache.wire.extension import Trace
 
 _log = Logger()
+_IS_OVERFLOWED: Final = attrgetter("feed.overflowed")
 _NOTHING: Final[Mapping[bytes, Change]] = {}
 _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
@@ -150,7 +153,7 @@ class RingReplicator(Sink):
         """Say whether there is something to do though nothing has changed: a traced change has ended, or somebody missed much."""
         if self.tracer is not None and self.tracer.changed.held:
             return True
-        return any(peer.feed.overflowed for peer in self._peers.values())
+        return any(map(_IS_OVERFLOWED, self._peers.values()))
 
     # Members come and go
 
@@ -469,8 +472,9 @@ def _tell_alike(peers: Sequence[PeerFeed], store: Store, whole: Mapping[bytes, C
             # All links draw from the same numbers.
             number = link.factory.numbers.take(2)
             request = records_request(store.name, told, number)
+            frame, keys_told = encode_frames([(ReplicateData.TYPE, request.payload)]), Alike(run, change)
             for peer in peers:
-                peer.tell(store, request, Alike(run, change), number)
+                peer.tell(store, request, keys_told, number, frame)
         if at == len(keys) or not all(peer.takes_runs for peer in peers):
             break
     return dict.fromkeys(left + keys[at:], change) if left or at < len(keys) else _NOTHING

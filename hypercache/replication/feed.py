@@ -278,7 +278,7 @@ class Feed:
             and self.holds is None
             and self._is_open
             and self._gathers
-            and not (self.outbox or self._floors or self._traced.held)
+            and not (self.outbox.count or self._floors or self._traced.held)
         )
 
     def tell(self, store: SourceStore, told: Framed, run: Alike, number: int) -> list[Payload]:
@@ -441,7 +441,7 @@ class Feed:
 
     @property
     def _has_changes(self) -> bool:
-        return bool(self.outbox or self._floors or self._emptied or self._prompts)
+        return bool(self.outbox.count or self._floors or self._emptied.count or self._prompts)
 
     def _overflow(self) -> None:
         if self.extended:

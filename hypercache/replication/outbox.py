@@ -68,6 +68,7 @@ class Outbox(Generic[Group]):
 
     Attributes:
         overflows: how often that happened.
+        count: how many keys wait.
     """
 
     def __init__(self, limit: int) -> None:
@@ -77,15 +78,15 @@ class Outbox(Generic[Group]):
         self._group: Any = None
         self._taking: Iterator[tuple[bytes, Change]] = iter(())
         self._taking_count = 0
-        self._count = 0
+        self.count = 0
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     @property
     def is_crowded(self) -> bool:
         """Whether it is full by half."""
-        return 2 * self._count > self.limit
+        return 2 * self.count > self.limit
 
     def add(self, group: Group, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
         """Add changed keys. Of ``whole`` the record or its deletion must be told, of ``deadlines`` the deadline alone.
@@ -100,8 +101,8 @@ class Outbox(Generic[Group]):
             for key, change in deadlines.items():
                 held = keys.get(key)
                 keys[key] = change if held is None else merged(held, change)
-        self._count += len(keys) - before
-        if self._count > self.limit:
+        self.count += len(keys) - before
+        if self.count > self.limit:
             self.clear()
             self.overflows += 1
             return False
@@ -115,20 +116,20 @@ class Outbox(Generic[Group]):
             held = waiting.get(key)
             if held is None or held.follows:
                 waiting[key] = COPIED
-        self._count += len(waiting) - before
+        self.count += len(waiting) - before
 
     def pop(self) -> tuple[Group, bytes, Change] | None:
         """Take the next key: (group, key, change); None where there is none."""
         while True:
             for key, change in self._taking:
-                self._count -= 1
+                self.count -= 1
                 self._taking_count -= 1
                 # What is sent is the record as it is now: a later change of the same key goes with it.
                 gathering = self._gathering.get(self._group)
                 later = gathering.pop(key, None) if gathering else None
                 if later is None:
                     return self._group, key, change
-                self._count -= 1
+                self.count -= 1
                 return self._group, key, merged(change, later)
             if not self._gathering:
                 return None
@@ -143,14 +144,14 @@ class Outbox(Generic[Group]):
             return None
         group, key, change = first
         run = list(islice(self._taking, most - 1))
-        self._count -= len(run)
+        self.count -= len(run)
         self._taking_count -= len(run)
         gathering = self._gathering.get(group)
         if gathering:
             for place, (other, earlier) in enumerate(run):
                 later = gathering.pop(other, None)
                 if later is not None:
-                    self._count -= 1
+                    self.count -= 1
                     run[place] = other, merged(earlier, later)
         run.insert(0, (key, change))
         return group, run
@@ -158,14 +159,14 @@ class Outbox(Generic[Group]):
     def pop_group(self) -> tuple[Group, dict[bytes, Change]]:
         """Take all keys of the group that has waited longest; for who takes none singly."""
         group, keys = self._gathering.popitem(last=False)
-        self._count -= len(keys)
+        self.count -= len(keys)
         return group, keys
 
     def forget(self, group: Group) -> None:
         """Drop what is held of a group: its store was flushed."""
-        self._count -= len(self._gathering.pop(group, {}))
+        self.count -= len(self._gathering.pop(group, {}))
         if group == self._group:
-            self._count -= self._taking_count
+            self.count -= self._taking_count
             self._taking_count = 0
             self._taking = iter(())
 
@@ -173,4 +174,4 @@ class Outbox(Generic[Group]):
         """Drop everything."""
         self._gathering.clear()
         self._taking = iter(())
-        self._taking_count = self._count = 0
+        self._taking_count = self.count = 0

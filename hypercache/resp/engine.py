@@ -41,9 +41,9 @@ class Engine(Executor):
         "_relays",
         "_replies_max",
         "_set",
-        "_stalled",
         "_unread",
         "in_pieces",
+        "stalled_requests",
     )
 
     def __init__(
@@ -56,7 +56,7 @@ class Engine(Executor):
         self._on_ready = on_ready  # called when the replies came that commands were waiting for; `feed` with nothing returns them
         # While CLIENT PAUSE holds a command back, or one's reply comes later, or the replies so far are large enough for one
         # write, the rest waits here; the fault that ended the parsing is answered behind it.
-        self._stalled: list[list[bytes]] = []
+        self.stalled_requests: list[list[bytes]] = []
         self._unread: list[bytes] = []
         self._fault: str | None = None
         # How long the last read was: but for the first command, which may have begun before it, they all are in it.
@@ -75,7 +75,7 @@ class Engine(Executor):
     @property
     def stalled(self) -> bool:
         """Whether commands wait: for a pause to end, for replies, or for large ones to go out; `feed` with nothing tries again."""
-        return bool(self._stalled)
+        return bool(self.stalled_requests)
 
     @property
     def waiting(self) -> bool:
@@ -108,7 +108,7 @@ class Engine(Executor):
             self._session.server.channels.leave_all(self._session)
         self._session.server.observed.leave(self._session)
         self._session.server.trackers.stop(self._session)
-        self._stalled = []
+        self.stalled_requests = []
         self._unread = []
         self._on_ready = lambda: None
         self._parser.clear()
@@ -116,7 +116,7 @@ class Engine(Executor):
     def finish(self) -> None:
         """Run nothing more but what waits for its replies already."""
         if self._awaited is not None:
-            del self._stalled[len(self._awaited.entries) :]
+            del self.stalled_requests[len(self._awaited.entries) :]
             self._unread = []
 
     def feed(self, data: bytes, now_ms: int) -> bytes | list[bytes]:
@@ -129,17 +129,17 @@ class Engine(Executor):
             session.keyspace.advance(now_ms)
         session.last_ms = now_ms
         replies: list[bytes] = []
-        if self._stalled:
+        if self.stalled_requests:
             if data:
                 self._unread.append(data)
             if self._awaited is not None:
                 if not self._settle(replies):
                     return b""
-                if not (self._stalled or self._unread or self._fault or self._parser.buffered_bytes):
+                if not (self.stalled_requests or self._unread or self._fault or self._parser.buffered_bytes):
                     return self._joined(replies)
-            stalled, self._stalled = self._stalled, []
+            stalled, self.stalled_requests = self.stalled_requests, []
             self._run(stalled, replies)
-            if self._stalled or session.closing:
+            if self.stalled_requests or session.closing:
                 return self._joined(replies)
             data, self._unread = b"".join(self._unread), []
         if self._fault is None:
@@ -152,7 +152,7 @@ class Engine(Executor):
                 self._fault = self._parser.fault
             else:
                 self._fault = self._feed_guarded(data, replies)
-        if self._fault is not None and not session.closing and not self._stalled:
+        if self._fault is not None and not session.closing and not self.stalled_requests:
             replies.append(self.refuse(self._fault))
         return self._joined(replies)
 
@@ -174,7 +174,7 @@ class Engine(Executor):
                     self._due = self._sampler.due(1)
                 self._run([request], replies)
                 self._parser.authenticated = self._session.authenticated
-                if self._session.closing or self._stalled:
+                if self._session.closing or self.stalled_requests:
                     break
         except RequestError as fault:
             return str(fault)
@@ -194,7 +194,7 @@ class Engine(Executor):
     def answer_later(self, request: list[bytes]) -> bytes | list[bytes]:
         """Wait for the reply to a request that was run elsewhere (`Session.later`); return it where it is there."""
         replies: list[bytes] = []
-        self._stalled = [request]
+        self.stalled_requests = [request]
         if self._hand_over():
             self._settle(replies)
         return self._joined(replies)
@@ -242,10 +242,10 @@ class Engine(Executor):
                 session.server.observed.show(session, request)
             reply = execute(request)
             if reply is None:
-                self._stalled = [request, *pending]
+                self.stalled_requests = [request, *pending]
                 if self._hand_over():
                     self._settle(replies)
-                    left, self._stalled = self._stalled, []
+                    left, self.stalled_requests = self.stalled_requests, []
                 break
             count += 1
             self._add(reply, replies)
@@ -253,7 +253,7 @@ class Engine(Executor):
                 break
             large += len(reply)
             if large > self._replies_max:
-                self._stalled = list(pending)
+                self.stalled_requests = list(pending)
                 break
         self._replies = []
         if large > OUTPUT_PIECE_BYTES:
@@ -284,7 +284,7 @@ class Engine(Executor):
         session = self._session
         if session.later is not None:
             start, session.later = session.later, None
-            entry = self._table.resolve(self._stalled[0])
+            entry = self._table.resolve(self.stalled_requests[0])
             assert entry is not None
             run = self._run_of([entry], None, writes=True)
             session.trace = None
@@ -303,7 +303,7 @@ class Engine(Executor):
         if not self._due and session.trace is None:
             # What pauses none of a kind pauses no other of it.
             kind = "write" if writes else "readonly"
-            for request in islice(self._stalled, 1, None):
+            for request in islice(self.stalled_requests, 1, None):
                 entry = self._data_command(request)
                 if entry is None or kind not in entry.flags or log.refuses(entry, request) is not None:
                     break
@@ -315,7 +315,7 @@ class Engine(Executor):
             session.trace = None
             for entry in entries:
                 entry.calls += 1
-            log.write(session.resp, self._stalled[: len(entries)], partial(self._answered, run))
+            log.write(session.resp, self.stalled_requests[: len(entries)], partial(self._answered, run))
         else:
             log.read(partial(self._answered, run))
         return False
@@ -327,7 +327,7 @@ class Engine(Executor):
         marked = session.tracking is not None and session.tracking.caching
         if not (self._due or marked or session.server.halts) and session.trace is None and head.name not in EVERYWHERE:
             get, set_, plain = self._get, self._set, self._may_do_all
-            for request in islice(self._stalled, 1, together(self._stalled, self._read_bytes)):
+            for request in islice(self.stalled_requests, 1, together(self.stalled_requests, self._read_bytes)):
                 if plain and len(request) == 2 and request[0] in _GETS:
                     entries.append(get)
                 elif plain and len(request) == 3 and request[0] in _SETS:
@@ -344,7 +344,7 @@ class Engine(Executor):
     def _send(self, entries: list[Command]) -> bool:
         """Have the commands at the head of what waits run where their keys are; return whether the replies are there already."""
         session = self._session
-        requests = self._stalled[: len(entries)]
+        requests = self.stalled_requests[: len(entries)]
         run = self._awaited = self._run_of(entries, None, writes=True)
         router = session.server.router
         done = partial(self._answered, run)
@@ -379,7 +379,7 @@ class Engine(Executor):
         if log is None:
             if together(requests, self._read_bytes) < count:
                 return False
-            self._stalled = requests
+            self.stalled_requests = requests
             if self._send([entry] * count):
                 self._settle(replies)
         else:
@@ -387,7 +387,7 @@ class Engine(Executor):
                 return False
             if any(log.refuses(entry, request) is not None for request in requests):
                 return False
-            self._stalled = requests
+            self.stalled_requests = requests
             run = self._awaited = self._run_of([entry] * count, log, writes=True)
             log.write(session.resp, requests, partial(self._answered, run))
         entry.calls += count
@@ -438,7 +438,7 @@ class Engine(Executor):
                 # No error is among them, and none is to be looked at.
                 replies.append(joined)
                 outcome = ()
-        for entry, request, reply in zip(run.entries, self._stalled, outcome, strict=False):
+        for entry, request, reply in zip(run.entries, self.stalled_requests, outcome, strict=False):
             if reply[:1] == b"-":
                 server.count_error(entry, reply)
             if run.trace is not None and server.tracer is not None:
@@ -446,7 +446,7 @@ class Engine(Executor):
             self._add(reply, replies)
         if replies and len(replies[-1]) > OUTPUT_PIECE_BYTES:
             self._is_long = True
-        del self._stalled[:count]
+        del self.stalled_requests[:count]
         session.commands += count
         server.processed += count
         session.last_command = run.entries[-1].name

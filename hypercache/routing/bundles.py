@@ -80,8 +80,10 @@ class Bundles:
         left, sound = bundle.take(answer.replies)
         if not sound:
             _log.error("node {node} answered commands with what are no replies, or too many", node=node)
-        forwarding.answered += bundle.count - sum(forwarded_batch.count for forwarded_batch, _ in left if not forwarded_batch.joins)
+        forwarding.answered += bundle.count
         for forwarded_batch, replies in left:
+            if not forwarded_batch.joins:
+                forwarding.answered -= forwarded_batch.count
             pieces = _pieces(forwarded_batch, deadline)
             if replies is None:
                 refuse(pieces, "ERR internal error, see the node's log")

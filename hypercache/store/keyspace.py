@@ -307,7 +307,7 @@ class Keyspace:
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
         if self._filling is None:
             for store in self.kept():
-                store.advance(now_ms)
+                store.table.advance(now_ms)
 
     @property
     def policy(self) -> EvictionPolicy:
@@ -396,7 +396,7 @@ class Keyspace:
 
     def has_much_room(self, store: Store, size: int) -> bool:
         """Say whether copies of so many bytes have room, without a look at each (`has_room_for_copy`)."""
-        return all(
+        return not (store.maxmemory or self.maxmemory) or all(
             not whose.maxmemory or whose.used_bytes() + size <= whose.maxmemory - whose.maxmemory // _OWN_SHARE
             for whose in (store, self)
         )
