@@ -100,7 +100,18 @@ def shards(session: Session, args: list[bytes]) -> bytes:
     return _shown(session, _topology(session), "shards", _shards)
 
 
-def _line(node: TopologyNode, version: int, ranges: list[tuple[int, int]], *, myself: bool) -> str:
+def _ranges_of(topology: Topology, node_id: int) -> str:
+    """Return a node's slots as CLUSTER NODES has them, found once a topology; the rest of its line changes with its link."""
+    shown = topology.shown
+    if ("ranges", node_id) not in shown:
+        ranges = _by_primary(topology)
+        for each in {node_id, *ranges}:
+            words = [b" %d-%d" % (first, last) if last > first else b" %d" % first for first, last in ranges.get(each, ())]
+            shown["ranges", each] = b"".join(words)
+    return shown["ranges", node_id].decode()
+
+
+def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str:
     """Return a node's line of CLUSTER NODES."""
     flags = ["myself"] if myself else []
     flags.append("master")
@@ -112,8 +123,7 @@ def _line(node: TopologyNode, version: int, ranges: list[tuple[int, int]], *, my
         flags.append("noaddr")
     address = f"{node.host}:{node.port}@{node.cluster_port}"
     state = "connected" if node.is_linked else "disconnected"
-    shown = [f"{first}-{last}" if last > first else str(first) for first, last in ranges]
-    return " ".join([shown_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state, *shown])
+    return " ".join([shown_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state]) + ranges
 
 
 def _plain_line(node: TopologyNode, version: int) -> str:
@@ -129,11 +139,10 @@ def _plain_line(node: TopologyNode, version: int) -> str:
 def nodes(session: Session, args: list[bytes]) -> bytes:
     """Answer the nodes, each with the slots that it is the primary of."""
     topology = _topology(session)
-    ranges = _by_primary(topology)
     lines = []
     for node in topology.nodes():
         apart = node.is_self and not session.clustered and node.plain_port > 0
-        lines.append(_line(node, topology.version, ranges.get(node.node_id, []), myself=node.is_self and not apart))
+        lines.append(_line(node, topology.version, _ranges_of(topology, node.node_id), myself=node.is_self and not apart))
         if apart:
             lines.append(_plain_line(node, topology.version))
     return verbatim(session.resp, "".join(f"{line}\n" for line in lines))

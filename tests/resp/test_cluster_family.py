@@ -129,6 +129,12 @@ def test_large_replies_are_encoded_once_a_topology_and_protocol(client: EngineCl
             assert client.run("cluster", what) == b"+kept\r\n"
 
 
+def test_the_slots_of_cluster_nodes_are_found_once_a_topology(client: EngineClient) -> None:
+    client.run("cluster", "nodes")
+    client.server.topology.shown["ranges", 3] = b" kept"
+    assert b" kept\n" in client.run("cluster", "nodes")
+
+
 def test_links_shows_each_with_its_direction(client: EngineClient) -> None:
     client.run("hello", 3)
     assert decode(client.run("cluster", "links")) == [
