@@ -176,6 +176,13 @@ def memberships(seed: int) -> Scenario:
     )
 
 
+def snapshots(seed: int) -> Scenario:
+    """Nodes fall behind a log that is compacted all the time, and messages come twice or long after."""
+    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=100_000, spared_max_bytes=1000 * (seed % 2))
+    faults = only(every=0.7, isolate=3.0, crash=1.0, slow=1.0, doubling=0.3, stray=0.3)
+    return Scenario(voters=(1, 2, 3), settings=_settings(options, 600, keep=0), faults=faults)
+
+
 def _settings(options: Options, snapshot_after: int, keep: int = 5, segment_bytes: int = 8192) -> NodeSettings:
     limits = ConsensusLimits(tick=_TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=_PATIENCE_SECONDS)
     return NodeSettings(options=options, limits=limits, segment_bytes=segment_bytes)

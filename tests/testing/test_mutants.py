@@ -27,6 +27,7 @@ SCENARIOS = {
     "changes_members_without_joint_consensus": simulation.memberships,
     "keeps_configurations_that_were_cut_off": simulation.memberships,
     "snapshot_with_the_latest_configuration": simulation.memberships,
+    "an_old_snapshot_replaces_a_newer_log": simulation.snapshots,
 }
 HARD = frozenset({"counts_votes_of_earlier_terms"})
 """Not found within that many runs: a vote must be late by a whole campaign, and decide the next one."""
@@ -48,7 +49,9 @@ def test_nearly_all_are_found_and_they_are_many() -> None:
     assert len(MUTANTS) - len(HARD) >= FOUND_SHARE * len(MUTANTS)
 
 
-@pytest.mark.parametrize("scenario", [simulation.elections, simulation.partitions, simulation.leases, simulation.memberships])
+@pytest.mark.parametrize(
+    "scenario", [simulation.elections, simulation.partitions, simulation.leases, simulation.memberships, simulation.snapshots]
+)
 def test_without_a_bug_the_same_runs_find_nothing(scenario: simulation.ScenarioMaker) -> None:
     for seed in range(20):
         simulate(seed, 60.0, scenario(seed))
