@@ -15,6 +15,7 @@ from twisted.internet.testing import StringTransport
 
 from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.clients import ClientFactory
+from hypercache.net.replies import _unsent_bytes
 from tests.net.door import FULL, bulk, client_factory, request
 from tests.net.sockets import Doors, Remote, turns, until, write_certificate
 
@@ -188,11 +189,11 @@ def test_a_slow_reader_that_makes_progress_is_not_cut_and_one_that_stops_is() ->
     assert factory.cut == 1
 
 
-@pytest.mark.trial
 @pytest_twisted.ensureDeferred
 async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: LeanReactor) -> None:
     # Slower than what the kernel reports as room: only its own count shows that anything is read.
-    factory = client_factory(output_stall=0.4)
+    clock = Clock()
+    factory = client_factory(clock, clock.seconds, output_stall=100.0)
     store_of(factory).put(b"k", bytes(16 * MIB))
     remote = await doors.dial(await doors.listen(PLACE, factory, lean))
     remote.transport.pauseProducing()
@@ -200,12 +201,16 @@ async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: 
     remote.transport.write(request(b"GET", b"k"))
     near = next(iter(factory))
     await until(lambda: near.describe()["omem"])
-    end = time.monotonic() + 1.6
-    while time.monotonic() < end:
-        remote.transport.doRead()
-        await turns(10)
-    assert factory.cut == 0
-    await until(lambda: factory.cut)
+    for _ in range(50):
+        # Long replies leave a piece a turn, until the kernel is full.
+        clock.advance(0.01)
+        await turns(2)
+    for _ in range(3):
+        before = _unsent_bytes(near.transport)
+        await until(lambda: remote.transport.doRead() or _unsent_bytes(near.transport) < before)  # noqa: B023
+        clock.advance(100.0)
+        assert factory.cut == 0
+    await until(lambda: clock.advance(100.0) or factory.cut)
 
 
 @pytest.mark.parametrize("blocked", [False, True])
