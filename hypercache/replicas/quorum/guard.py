@@ -48,6 +48,9 @@ class QuorumGuard:
             return False
         wrote = any("write" in entry.flags for entry in entries)
         if not leased:
+            if all(map(_names_no_key, entries, requests)):
+                # Nobody has made these wait for a lease, since they belong to no slot.
+                return False
             node.call_later(done, _MAYBE if wrote else NO_LEASE)
             return True
         if not all(entry.has_keys for entry in entries):
@@ -61,6 +64,11 @@ class QuorumGuard:
             for at in key_places(entry, request)
         ]
         return primary.hold(keys, done, node.seconds() + patience, wrote=wrote)
+
+
+def _names_no_key(entry: Command, request: list[bytes]) -> bool:
+    """Say whether a command on keys is so malformed that none is found in it: it is answered with an error, and touches nothing."""
+    return entry.has_keys and not entry.runs_script and not key_places(entry, request)
 
 
 def bounded(server: ServerContext, call: Call, most: int) -> Call:
