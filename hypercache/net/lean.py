@@ -244,8 +244,6 @@ class LeanReactor:
         """Serve the sockets that are ready; while they keep coming, and no timer is due, go on with that."""
         door = self.door
         self._turn()
-        if self.rest.is_on:
-            self.rest.look()
         if self.alone and door is not None and door.lively:
             end = self.seconds() + JOINED_SECONDS
             while door.lively and not self._epoll.closed:
@@ -271,6 +269,8 @@ class LeanReactor:
             calls, self._put_off = self._put_off, []
             for call in calls:
                 self._rearm(call)
+        if self.rest.is_on:
+            self.rest.look()
 
     def _serve(self, seconds: float) -> None:
         sockets: dict[int, Any] = self._sockets

@@ -196,3 +196,15 @@ def test_what_a_thread_hands_over_while_its_waking_is_read_is_not_lost(a_turn: T
     a_turn.lean.callFromThread(a_turn.note, "after")
     a_turn.lean.doRead()
     assert a_turn.seen == ["before", "during", "after"]
+
+
+def test_a_turn_that_follows_another_at_once_ends_a_rest_too(a_turn: Turns) -> None:
+    lean = a_turn.lean
+    lean.rest.activity = lambda: len(a_turn.seen)
+    lean.rest.look()
+    lean.rest.is_on = True
+    lean.doRead()
+    assert lean.rest.is_on
+    lean.callFromThread(a_turn.note, "asked")
+    lean._turn(0.001)
+    assert not lean.rest.is_on
