@@ -9,7 +9,7 @@ from hypercache.net.told_handler import ToldHandler
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
 from hypercache.proxy.filtering.view import FilterView
-from hypercache.wire import NodeType
+from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import FilterUpdate
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Filtering:
         """Tell a peer what is held here, where it wants that."""
         if self.pusher is None or self._filters is None:
             return
-        if self._changes is not None and _is_proxy(link):
+        if self._changes is not None and _is_proxy(link) and link.capabilities & Capability.CUCKOO_FILTERS:
             self._changes.add(self._filters)
             self._changes = None
         self.pusher.link_up(link)
