@@ -21,7 +21,8 @@ from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
 from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
 from hypercache.net.duty import since_due, until_due
 from hypercache.net.rest import rest_of
-from hypercache.raft import Raft, Ready, State
+from hypercache.raft import Raft, Ready
+from hypercache.raft.leader import Leader
 from hypercache.wire.messages import Propose, ReadIndex
 
 if TYPE_CHECKING:
@@ -225,7 +226,7 @@ class Consensus:
     @property
     def leads(self) -> bool:
         """Whether this node leads, as far as it knows."""
-        return self.raft.state is State.LEADER
+        return isinstance(self.raft.role, Leader)
 
     @property
     def disk_full(self) -> bool:

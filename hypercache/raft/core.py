@@ -99,13 +99,13 @@ class Raft:
         # The election timeout is a short one: the link to the leader has ended.
         self._hurried = False
         self._restart_timer()
-        self._chunks: list[Chunk] = []
+        self._chunks: tuple[Chunk, ...] = ()
         self._snapshot: SnapshotMeta | None = None
         self._handed_state = HardState(state.term, state.vote, self.log.committed)
         # The readies whose fsync is awaited, with the vote that each makes durable.
         self._awaited: deque[tuple[int, tuple[int, int]]] = deque()
         self._number = 0
-        self._changed = True
+        self.has_ready = True  # whether something happened since the last `ready` that may have to be followed by something
 
     # What can be read
 
@@ -156,7 +156,7 @@ class Raft:
 
     def tick(self) -> None:
         """Let one tick pass."""
-        self._changed = True
+        self.has_ready = True
         self._elapsed += 1
         self._contact += 1
         self.role.tick()
@@ -175,9 +175,9 @@ class Raft:
         handler = _HANDLERS.get(type(message))
         if handler is None:
             raise RaftError(f"{type(message).__name__} is no message of Raft")
-        changed, self._changed = self._changed, True
+        changed, self.has_ready = self.has_ready, True
         if handler(self, sender, message, exchange) is _QUIET:
-            self._changed = changed
+            self.has_ready = changed
 
     def campaign(self) -> None:
         """Try to become the leader. Raises RaftError if this node does not vote, or a leader's lease may still run."""
@@ -187,7 +187,7 @@ class Raft:
             raise RaftError("a node that does not vote cannot lead")
         if self.options.lease_ticks and self.hears_leader and self.log.configuration.members() != (self.node_id,):
             raise RaftError("the lease of a leader that was just heard may still run")
-        self._changed = True
+        self.has_ready = True
         if not self.options.pre_vote:
             self.elect()
             return
@@ -208,7 +208,7 @@ class Raft:
             BusyError: the leader holds too much that is not committed, or is handing over.
         """
         role = self.role
-        self._changed = True
+        self.has_ready = True
         if isinstance(role, Leader):
             return role.propose(client_id, sequence, lowest_unanswered, data)
         if not self.leader:
@@ -227,7 +227,7 @@ class Raft:
             BusyError: the leadership is being handed over, or nothing of this term is committed yet.
         """
         role = require_leader(self.role, self.leader)
-        self._changed = True
+        self.has_ready = True
         return role.propose_configuration(voters, learners, auto_leave=auto_leave)
 
     def leave_joint(self) -> int:
@@ -239,7 +239,7 @@ class Raft:
             BusyError: the leadership is being handed over, or nothing of this term is committed yet.
         """
         role = require_leader(self.role, self.leader)
-        self._changed = True
+        self.has_ready = True
         return role.leave_joint()
 
     def read_index(self, context: int) -> None:
@@ -252,7 +252,7 @@ class Raft:
             NotLeaderError: no leader is known.
             BusyError: too many reads wait.
         """
-        self._changed = True
+        self.has_ready = True
         if isinstance(self.role, Leader):
             self.role.read_index(Read(context, 0, 0))
         elif self.leader:
@@ -269,13 +269,13 @@ class Raft:
             BusyError: a transfer is under way.
         """
         role = require_leader(self.role, self.leader)
-        self._changed = True
+        self.has_ready = True
         role.transfer(target)
 
     def tell_commits(self) -> None:
         """Have every follower hear at once what is committed by now, whatever `Options.prompt_commits` says; if this node leads."""
         if isinstance(self.role, Leader):
-            self._changed = True
+            self.has_ready = True
             self.role.replication.await_commit(self.log.committed)
 
     @property
@@ -286,7 +286,7 @@ class Raft:
     def send_withheld(self) -> None:
         """Have the next `ready` send them."""
         if isinstance(self.role, Leader) and self.role.replication.withheld:
-            self._changed = True
+            self.has_ready = True
             self.role.replication.send_withheld()
 
     def compact(self, index: int, keep: int = 0) -> None:
@@ -310,7 +310,7 @@ class Raft:
         and reads are the caller's to repeat.
         """
         if isinstance(self.role, Leader):
-            self._changed = True
+            self.has_ready = True
             self.role.replication.lost(node_id)
 
     def hung_up(self, node_id: int) -> None:
@@ -325,11 +325,6 @@ class Raft:
             self._contact = options.election_ticks
             self._timeout = self._elapsed + 1 + self._random.randrange(max(1, options.election_ticks // 3))
             self._hurried = True
-
-    @property
-    def has_ready(self) -> bool:
-        """Whether something happened since the last `ready` that may have to be followed by something."""
-        return self._changed
 
     def ready(self) -> Ready:
         """Return what is to be done now (see `hypercache.raft.ready`)."""
@@ -346,12 +341,12 @@ class Raft:
         number = 0
         first = 0
         entries: tuple[LogEntry, ...] = ()
-        chunks, snapshot = tuple(self._chunks), self._snapshot
+        chunks, snapshot = self._chunks, self._snapshot
         if voted or chunks or log.handed < log.last_index:
             number = self._number = self._number + 1
             first, entries = log.hand_out(number)
             self._awaited.append((number, (self.term, self.vote)))
-            self._chunks, self._snapshot = [], None
+            self._chunks, self._snapshot = (), None
         self.outbox.bind(self._awaited[-1][0] if self._awaited else 0)
         committed_index, committed = log.take_committed()
         ready = Ready(
@@ -368,7 +363,7 @@ class Raft:
             tuple(self.answers),
         )
         self.reads, self.answers = [], []
-        self._changed = False
+        self.has_ready = False
         return ready
 
     def advance(self, ready: Ready) -> None:
@@ -385,11 +380,11 @@ class Raft:
         log.made_durable(ready.number)
         released = self.outbox.release(ready.number)
         role, committed = self.role, log.committed
-        if isinstance(role, Leader | Candidate):
+        if not isinstance(role, Follower):
             role.made_durable()
         # What a leader's disk has is no news where it is not what was waited for.
         if released or log.can_apply or log.committed > committed or self.role is not role:
-            self._changed = True
+            self.has_ready = True
 
     # What the roles call
 
@@ -439,7 +434,7 @@ class Raft:
 
     def receive_chunk(self, chunk: Chunk, snapshot: SnapshotMeta | None) -> None:
         """Hand out a piece of a snapshot; with the last one the log begins behind it."""
-        self._chunks.append(chunk)
+        self._chunks += (chunk,)
         if snapshot is not None:
             self._snapshot = snapshot
             self.log.restore(snapshot)

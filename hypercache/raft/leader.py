@@ -151,6 +151,8 @@ class Leader:
         """Commit what a majority holds, if it is of this term (figure 2, rules for leaders; section 5.4.2)."""
         raft = self._raft
         log = raft.log
+        if log.committed == log.last_index:
+            return
         index = self._agreed({node: progress.match for node, progress in self.progress.items()}, log.durable)
         if index <= log.committed or log.term_of(index) != raft.term:
             return
@@ -198,7 +200,8 @@ class Leader:
             if self._transferee == sender:
                 self._hand_over()
         reading = self._reads.first_barrier is not None
-        self._confirm_reads()
+        if reading:
+            self._confirm_reads()
         quiet = state is progress.state is ProgressState.REPLICATE and progress.next == next_index > log.last_index
         return not quiet or reading or self._transferee > 0 or log.committed > committed
 

@@ -30,8 +30,17 @@ class EntryType(IntEnum):
     CONFIGURATION = 2
 
 
+# A plain int: it is compared for each entry.
+_CONFIGURATION: Final = int(EntryType.CONFIGURATION)
+
+
 class RaftLog:
-    """The entries that a node holds in memory, from ``first_index`` on. Those given at the start are durable."""
+    """The entries that a node holds in memory. Those given at the start are durable.
+
+    Attributes:
+        first_index, last_index: of the entries held; the last is that of the snapshot where there is none behind it.
+        configuration, configuration_index: the latest in the log, committed or not (dissertation, 4.1), and where it stands.
+    """
 
     __slots__ = (
         "_configurations",
@@ -42,8 +51,12 @@ class RaftLog:
         "_sizes",
         "applied",
         "committed",
+        "configuration",
+        "configuration_index",
         "durable",
+        "first_index",
         "handed",
+        "last_index",
         "snapshot",
     )
 
@@ -58,40 +71,25 @@ class RaftLog:
 
     def _reset(self, snapshot: SnapshotMeta) -> None:
         self.snapshot = snapshot
-        self._offset = snapshot.index
+        self._offset = self.last_index = snapshot.index
+        self.first_index = snapshot.index + 1
         self._offset_term = snapshot.term
         self._entries: list[LogEntry] = []
         # The bytes of all entries up to and including each: what lies between two of them is one subtraction.
         self._sizes: list[int] = [0]
         self._configurations: list[tuple[int, Configuration]] = [(snapshot.index, snapshot.configuration)]
+        self._see_configurations()
         # `committed`: the index up to which entries are known to be committed.
         # `applied`: the index up to which entries were handed to the state machine.
         self.committed = self.applied = self.handed = snapshot.index
-
-    @property
-    def first_index(self) -> int:
-        """The index of the first entry held."""
-        return self._offset + 1
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry; that of the snapshot where there is none behind it."""
-        return self._offset + len(self._entries)
 
     @property
     def last_term(self) -> int:
         """The term of the last entry."""
         return self._entries[-1].term if self._entries else self._offset_term
 
-    @property
-    def configuration(self) -> Configuration:
-        """The latest configuration in the log, committed or not (dissertation, section 4.1)."""
-        return self._configurations[-1][1]
-
-    @property
-    def configuration_index(self) -> int:
-        """Where the latest configuration stands."""
-        return self._configurations[-1][0]
+    def _see_configurations(self) -> None:
+        self.configuration_index, self.configuration = self._configurations[-1]
 
     def configuration_at(self, index: int) -> Configuration:
         """Return the configuration as of an index, which is not compacted yet."""
@@ -129,7 +127,7 @@ class RaftLog:
         at = first - self._offset
         sizes = self._sizes
         if sizes[-1] - sizes[at - 1] <= max_bytes:
-            return self._offset + len(self._entries)
+            return self.last_index
         return max(self._offset + bisect_right(sizes, sizes[at - 1] + max_bytes, at) - 1, first)
 
     def last_index_of_term(self, term: int, below: int) -> int:
@@ -152,15 +150,17 @@ class RaftLog:
         """Append one entry of type no-op or data; return its index."""
         self._entries.append(entry)
         self._sizes.append(self._sizes[-1] + len(entry.data) + ENTRY_OVERHEAD_BYTES)
-        return self._offset + len(self._entries)
+        self.last_index += 1
+        return self.last_index
 
     def append(self, entries: Iterable[LogEntry]) -> None:
         """Append entries of any type. At a damaged configuration it stops, and raises MalformedMessageError."""
         for entry in entries:
-            configuration = decode_configuration(entry.data) if entry.type == EntryType.CONFIGURATION else None
+            configuration = decode_configuration(entry.data) if entry.type == _CONFIGURATION else None
             index = self.add(entry)
             if configuration is not None:
                 self._configurations.append((index, configuration))
+                self._see_configurations()
 
     def merge(self, prev_index: int, entries: Sequence[LogEntry]) -> None:
         """Take entries that follow a matching one: what is there stays, from the first conflict on all is replaced (figure 2).
@@ -169,6 +169,9 @@ class RaftLog:
             ConsistencyError: a committed entry would be replaced.
             MalformedMessageError: a configuration entry is damaged.
         """
+        if prev_index == self.last_index:
+            self.append(entries)
+            return
         index = prev_index + 1
         skipped = 0
         for entry in entries:
@@ -190,6 +193,8 @@ class RaftLog:
         del self._sizes[index - self._offset :]
         while self._configurations[-1][0] >= index:
             self._configurations.pop()
+        self._see_configurations()
+        self.last_index = index - 1
         self.durable = min(self.durable, index - 1)
         self.handed = min(self.handed, index - 1)
         for number, last in self._pending.items():
@@ -239,10 +244,12 @@ class RaftLog:
         configuration = self.configuration_at(index)
         self.snapshot = SnapshotMeta(index, self.term_of(index), configuration)
         self._configurations = [(index, configuration), *(item for item in self._configurations if item[0] > index)]
+        self._see_configurations()
         cut = index - keep - self._offset
         if cut > 0:
             self._offset_term = self.term_of(index - keep)
             self._offset = index - keep
+            self.first_index = self._offset + 1
             del self._entries[:cut]
             del self._sizes[:cut]
 

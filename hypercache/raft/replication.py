@@ -68,9 +68,10 @@ class Replication:
     def flush(self) -> None:
         """Send each follower what it lacks, unless that may wait."""
         self.withheld = []
+        last = self._raft.log.last_index
         for node, progress in self.progress.items():
             if progress.state is _REPLICATE:
-                if self._is_spared(node, progress):
+                if progress.next <= last and self._is_spared(node, progress):
                     self.withheld.append(progress)
                 else:
                     self._replicate(node, progress)
@@ -96,7 +97,7 @@ class Replication:
         if not most or progress.due or progress.awaited > progress.commit_sent:
             return False
         last, configuration = log.last_index, log.configuration
-        if not log.first_index <= progress.next <= last or configuration.joint or log.bytes_between(progress.next - 1, last) > most:
+        if progress.next < log.first_index or configuration.joint or log.bytes_between(progress.next - 1, last) > most:
             return False
         if node not in configuration.voters:
             return True
@@ -119,10 +120,9 @@ class Replication:
                 return
             quiet = False
         if quiet:
-            news = min(log.committed, progress.next - 1)
-            if not options.prompt_commits:
-                news = min(news, progress.awaited)
-            if progress.due or progress.commit_sent < news:
+            sent = progress.commit_sent
+            has_news = (options.prompt_commits or sent < progress.awaited) and sent < log.committed and sent < progress.next - 1
+            if progress.due or has_news:
                 self._append(node, progress, 0)
 
     def _probe(self, node: int, progress: Progress) -> None:

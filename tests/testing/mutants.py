@@ -371,6 +371,7 @@ def keeps_configurations_that_were_cut_off() -> list[Any]:
         kept = list(self._configurations)
         original(self, index)
         self._configurations = kept
+        self._see_configurations()
 
     return [patch.object(RaftLog, "truncate", truncate)]
 

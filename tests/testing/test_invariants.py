@@ -196,7 +196,7 @@ def test_two_nodes_commit_the_same() -> None:
 
 def test_entries_are_committed_in_order() -> None:
     group = Group([5, 5], [5, 5], [])
-    group.nodes[1].raft.log._offset = 1
+    group.nodes[1].raft.log.first_index = 2
     broken("before its predecessors were", lambda: group.commit(1, 2))
 
 
