@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
+from hypercache.roles.huge_pages import use_huge_pages
 from hypercache.roles.manager import ServiceManager
 from hypercache.roles.process import end_start, keep_free_memory, tune_garbage_collection
 from hypercache.roles.signals import take_signals
@@ -103,6 +104,7 @@ class Launch(Service):
         self._is_over()
         tune_garbage_collection()
         keep_free_memory()
+        use_huge_pages()
         self._serves = True
         self._manager.ready()
         self._tell("")
