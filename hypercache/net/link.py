@@ -220,8 +220,11 @@ class PeerLink(SendingLink):
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
         if keys is not None and capabilities & Capability.SEALS:
-            self.outgoing.seal_by(Sealer(keys[0], max_frame).seal)
-            self._unsealer = Unsealer(keys[1], max_frame)
+            assert self.said is not None
+            assert self.greeting is not None
+            own, other = self.said.nonce, self.greeting.nonce
+            self.sealer, self._unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
+            self.outgoing.seal_by(self.sealer.seal)
         self._take_compiled()
         self.machine.trust()
 

@@ -74,7 +74,8 @@ class Capability(IntFlag):
     """It knows rings in which the slots lie in their order."""
     JOINT_ANSWERS = 1 << 11
     """It takes one RecordsTaken for several ReplicateData."""
-    SEALS = 1 << 12
+    # Bit 12 is not to be used: there are nodes that mean seals by HMAC with it.
+    SEALS = 1 << 13
     """Where frames are signed, it takes one Seal for all of a write."""
 
 

@@ -7,7 +7,11 @@ import random
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from cryptography.hazmat.primitives.ciphers import Cipher
+from cryptography.hazmat.primitives.ciphers.algorithms import AES
+from cryptography.hazmat.primitives.ciphers.modes import GCM
 
+from hypercache.net import link
 from hypercache.net.layers.compression import CompressionFactory
 from hypercache.wire import Capability
 from hypercache.wire.compression import Codec
@@ -22,6 +26,7 @@ if TYPE_CHECKING:
 
 SEALED = CAPABILITIES | Capability.SEALS
 KEY = bytes(range(32))
+NONCES = bytes(range(64))
 
 
 def writes_of(pair: Pair, count: int) -> list[bytes]:
@@ -50,17 +55,26 @@ def test_a_write_has_one_seal_and_its_frames_stay_as_they_are() -> None:
 
 def test_a_seal_is_what_the_protocol_says() -> None:
     frames = frame(EXTENDED_VERSION, 0, b"\0")
-    sealer = Sealer(KEY, 1000)
+    sealer = Sealer(KEY, NONCES, 1000)
+    cipher = AES(hmac.digest(KEY, b"hypercache v2 seal" + NONCES, "sha256"))
     for sequence in range(3):
-        signed = sequence.to_bytes(8) + b"HCRA\2\x0a\0\0\0\x15" + b"\0" + len(frames).to_bytes(4)
-        signature = hmac.digest(KEY, signed + frames, "sha256")[:16]
-        assert sealer.seal(frames) == frame(EXTENDED_VERSION, 0x0A, signed[18:] + signature) + frames
+        gmac = Cipher(cipher, GCM(sequence.to_bytes(12))).encryptor()
+        gmac.authenticate_additional_data(frames)
+        gmac.finalize()
+        assert sealer.seal(frames) == frame(EXTENDED_VERSION, 0x0A, b"\0" + len(frames).to_bytes(4) + gmac.tag) + frames
+
+
+def test_links_that_are_given_the_same_keys_sign_under_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link, "Sealer", lambda key, nonces, most: Sealer(KEY, nonces, most))
+    monkeypatch.setattr(link, "Unsealer", lambda key, nonces, most: Unsealer(KEY, nonces, most))
+    sealers = [side.link.sealer for seed in (1, 2) for side in sealed_pair(seed=seed).sides]
+    assert len({sealer.sign(bytes(12), b"", b"the same") for sealer in sealers}) == 4
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_what_is_sealed_comes_out_whole_however_long_it_is_and_however_it_is_cut(seed: int) -> None:
     rng = random.Random(seed)
-    sealer, unsealer = Sealer(KEY, 100), Unsealer(KEY, 100)
+    sealer, unsealer = Sealer(KEY, NONCES, 100), Unsealer(KEY, NONCES, 100)
     writes = [b"".join(frame(2, 0x80, rng.randbytes(rng.choice([1, 30, 100]))) for _ in range(rng.randint(1, 6))) for _ in range(9)]
     stream = b"".join(map(sealer.seal, writes))
     cuts = sorted(rng.sample(range(len(stream)), rng.choice([0, 5, len(stream)])))
@@ -70,8 +84,9 @@ def test_what_is_sealed_comes_out_whole_however_long_it_is_and_however_it_is_cut
 
 
 @pytest.mark.parametrize("lacking", ["dialler", "listener"])
-def test_with_a_release_that_knows_no_seals_each_frame_is_signed(lacking: str) -> None:
-    pair = sealed_pair(**{lacking: {"capabilities": CAPABILITIES}})
+@pytest.mark.parametrize("others", [0, 1 << 12], ids=["none", "by HMAC"])
+def test_with_a_release_that_knows_no_such_seals_each_frame_is_signed(lacking: str, others: int) -> None:
+    pair = sealed_pair(**{lacking: {"capabilities": CAPABILITIES | others}})
     pair.dialler.ask(write(1))
     pair.run()
     assert pair.dialler.answers == [DONE]
