@@ -491,6 +491,14 @@ class Greeted:
         self.told.append(update)
 
 
+def test_for_a_proxy_without_filters_no_change_is_noted() -> None:
+    clock, keyspace = Clock(), make_keyspace()
+    changes, proxy = Changes(keyspace, clock), Greeted(NodeType.PROXY)
+    proxy.capabilities = Capability(0)
+    Filtering(RingView(1, 1), clock=clock, keyspace=keyspace, changes=changes).link_up(proxy)  # type: ignore[arg-type]
+    assert not changes.active
+
+
 def test_a_node_tells_proxies_of_stores_whose_missing_keys_are_nowhere_else() -> None:
     clock, keyspace = Clock(), make_keyspace()
     for name in ("plain", "quorum", "loaded"):
