@@ -67,6 +67,8 @@ sanitize: $(VENV)/.installed-dev
 
 # What the core has tests of its own for, under sanitizers: CI does that behind `make test`. Where the compiler has none, one line says so.
 WATCHED := tests/core tests/resp/test_engines_alike.py tests/resp/test_long_collections.py tests/resp/test_engines_evicting.py
+WATCHED += tests/net/test_taking.py tests/net/test_taking_sockets.py tests/consensus/test_links_taken.py
+WATCHED += tests/replicas/test_told_changes.py tests/routing/test_bundles_over_links.py tests/routing/test_gates.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
 		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python' $(WATCHED)"

@@ -105,7 +105,9 @@ REQUESTS_MAX_COUNT: Final = 65_536
 REQUEST_ATTEMPTS_COUNT: Final = 3
 REQUEST_RETRY_FIRST_SECONDS: Final = 0.05
 REQUEST_RETRY_MAX_SECONDS: Final = 2.0
-DURATIONS_UNSORTED_MAX_COUNT: Final = 128
+# Where the buckets of durations end, from 100 ns to 100 s: ten a decade, each 1.28 times as long as the one before at most.
+_LATENCY_STEPS: Final = (1, 1.25, 1.6, 2, 2.5, 3.15, 4, 5, 6.3, 8)
+LATENCY_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-7, 2) for step in _LATENCY_STEPS), 100.0)
 BATCH_MAX_COUNT: Final = 4096
 BATCH_MAX_BYTES: Final = 256 * KIB
 ANSWERS_DELAY_SECONDS: Final = 0.005

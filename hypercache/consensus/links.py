@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hypercache.errors import BusyError, HyperCacheError, MalformedMessageError, MessageTooLargeError, RequestError
@@ -42,6 +42,8 @@ SENDERS: Final[dict[Any, str]] = {
 }
 """The requests of Raft, and the field of each that must name the peer; none where it names nobody."""
 
+_NO_ANSWERS: Final = (RequestError, GenericError)
+
 
 class Links:
     """The peers of a `Consensus`, over the links of a membership. A request without an answer ends after ``timeout`` seconds."""
@@ -55,8 +57,9 @@ class Links:
         self._numbers = 0
         # What peers asked and the core has not answered, with the link it came over.
         self._asked: dict[int, tuple[Deferred[Message], PeerLink]] = {}
-        # Those that hold back what is sent until `flush`.
+        # Those that hold back what is sent until `flush`; the same in compiled code.
         self._written: list[PeerLink] = []
+        self._lines: list[Any] = []
         self._stopped = False
 
     def send(self, outbound: Outbound) -> None:
@@ -66,28 +69,37 @@ class Links:
             asked = self._asked.pop(outbound.exchange, None)
             if asked is not None:
                 answer, asker = asked
-                self._gather(asker)
+                if answer.__class__ is Deferred:
+                    self._gather(asker)
+                else:
+                    self._lines.append(asker.line)
                 answer.callback(message)
             return
         link = self._link_to(outbound.to)
         if link is None or not link.extended:
+            return
+        sink = partial(self._answered, outbound.to, outbound.exchange)
+        if link.line is not None and link.line.gather(message, sink, self._timeout):
+            self._lines.append(link.line)
             return
         self._gather(link)
         try:
             if message.ANSWER < 0:
                 link.send(message)
             else:
-                link.ask(message, partial(self._answered, outbound.to, outbound.exchange), timeout=self._timeout)
+                link.ask(message, sink, timeout=self._timeout)
         except (RequestError, MessageTooLargeError):
             # The core takes it for lost.
             pass
 
     def flush(self) -> None:
         """Write what was sent, but for what leaves with the answers to a read that is under way."""
-        for link in self._written:
-            link.outgoing.batching = False
-            link.outgoing.settle()
-        self._written.clear()
+        while self._lines:
+            self._lines.pop(0).flush()
+        while self._written:
+            outgoing = self._written.pop(0).outgoing
+            outgoing.batching = False
+            outgoing.settle()
 
     def _gather(self, link: PeerLink) -> None:
         """Hold back what is sent over a link until `flush`, if a read is not under way, at whose end it leaves."""
@@ -104,7 +116,7 @@ class Links:
             answer.callback(_shutting_down())
 
     def _answered(self, peer: int, exchange: int, number: int, answer: Message | RequestError) -> None:
-        if isinstance(answer, RequestError | GenericError):
+        if isinstance(answer, _NO_ANSWERS):
             return
         try:
             self._step(peer, answer, exchange)
@@ -116,23 +128,25 @@ class Links:
         if link is not None:
             link.cut(f"its answer is none: {error}")
 
-    def receive(self, link: PeerLink, message: Message) -> Deferred[Message] | None:
+    def receive(self, link: PeerLink, message: Message, promise: Any = None) -> Deferred[Message] | None:
         """Take a request of the peer of a link.
 
-        Returns a Deferred that fires with its answer; None where none is due. Raises BusyError where too many wait for their
-        answers, MalformedMessageError where it holds what no member of the group sends.
+        Returns a Deferred that fires with its answer, or the ``promise`` that compiled code has made in the place of one; None
+        where none is due. Raises BusyError where too many wait for their answers, MalformedMessageError where it holds what no
+        member of the group sends.
         """
         if message.ANSWER < 0:
             self._step(link.node_id, message, 0)
             return None
+        answer: Deferred[Message] = promise or Deferred()
         if self._stopped:
-            return succeed(_shutting_down())
+            answer.callback(_shutting_down())
+            return answer
         if len(self._asked) >= RAFT_ANSWERS_MAX_COUNT:
             # The oldest are those that the core will never answer: a request of an ended term, say.
             raise BusyError("too many requests of Raft wait for their answers")
         self._numbers += 1
         number = self._numbers
-        answer: Deferred[Message] = Deferred()
         self._asked[number] = answer, link
         try:
             self._step(link.node_id, message, number)
@@ -159,12 +173,15 @@ class RaftHandler:
 
     def handle(self, context: PeerContext, message: Any) -> Deferred[Message] | GenericError | None:
         """Return what the core answers, when it does."""
-        link = context.link
+        return self.take(context.link, message, None)
+
+    def take(self, link: PeerLink, message: Any, promise: Any) -> Deferred[Message] | GenericError | None:
+        """Do so for compiled code, too, which has a promise of its own (`hypercache/core/agreeing.pxi`)."""
         refusal = impostor(link, getattr(message, self._sender)) if self._sender else None
         if refusal is not None:
             return refusal
         try:
-            return self._links.receive(link, message)
+            return self._links.receive(link, message, promise)
         except BusyError as error:
             return GenericError(ErrorCode.RATE_LIMITED, 0, str(error))
         except MalformedMessageError as error:

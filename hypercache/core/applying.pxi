@@ -86,6 +86,40 @@ cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t late
     return -1
 
 
+def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
+    """Run the SETs without options from a place on, as `hypercache.store.Store.put` does; return where the first other command is."""
+    cdef Sought[SOUGHT_COUNT] sought
+    cdef Argument[SOUGHT_COUNT] keys, values
+    cdef int count = SOUGHT_COUNT, place
+    while count == SOUGHT_COUNT:
+        count = 0
+        while count < SOUGHT_COUNT and at + count < len(requests) and is_plain_set(requests[at + count], &keys[count], &values[count]):
+            sought[count].slot, sought[count].hashed = slot_of(keys[count].at, keys[count].size), hash_of(keys[count].at, keys[count].size)
+            fetch_slot(&table.root, sought[count].slot)
+            count += 1
+        for place in range(count):
+            fetch_place(&table.root, sought[place].slot, sought[place].hashed)
+        for place in range(count):
+            fetch_record(&table.root, sought[place].slot, sought[place].hashed)
+        for place in range(count):
+            table.set(&keys[place], &values[place], 0, sought[place].slot, sought[place].hashed, 0)
+        at += count
+    return at
+
+
+cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
+    """Say whether a command is a SET of a value that is not long, and where its key and value lie."""
+    cdef bytes name, key_text, value_text
+    if request is None or len(request) != 3:
+        return False
+    name, key_text, value_text = request
+    if (name != b"SET" and name != b"set") or len(key_text) > LONG_VALUE_BYTES or len(value_text) > LONG_VALUE_BYTES:
+        return False
+    key[0] = Argument(PyBytes_AS_STRING(key_text), PyBytes_GET_SIZE(key_text))
+    value[0] = Argument(PyBytes_AS_STRING(value_text), PyBytes_GET_SIZE(value_text))
+    return True
+
+
 cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought, uint32_t count) noexcept:
     """Have the places of the next records fetched; return where those behind them begin."""
     cdef uint32_t place

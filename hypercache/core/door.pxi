@@ -5,6 +5,8 @@
 # connection (its end, replies that the kernel does not take, requests that wait) is seen to there, and until that is over its
 # sockets' events go there.
 
+from cpython.exc cimport PyErr_SetFromErrno
+
 cdef extern from "sys/socket.h" nogil:
     ssize_t recv(int fd, void* buffer, size_t size, int flags)
     ssize_t send(int fd, const void* buffer, size_t size, int flags)
@@ -18,7 +20,9 @@ cdef extern from "sys/epoll.h" nogil:
         uint32_t events
         epoll_data_t data
     int epoll_wait(int epoll, epoll_event* found, int most, int timeout)
-    int EPOLLIN
+    int epoll_ctl(int epoll, int operation, int fd, epoll_event* event)
+    int EPOLLIN, EPOLL_CTL_ADD
+    uint32_t EPOLLET
 
 cdef extern from "time.h" nogil:
     struct timespec:
@@ -27,7 +31,15 @@ cdef extern from "time.h" nogil:
     int clock_gettime(int clock, timespec* now)
     int CLOCK_REALTIME, CLOCK_MONOTONIC
 
+cdef extern from "sys/timerfd.h" nogil:
+    struct itimerspec:
+        timespec it_value
+    int timerfd_create(int clock, int flags)
+    int timerfd_settime(int fd, int flags, const itimerspec* new, itimerspec* old)
+    int TFD_NONBLOCK, TFD_CLOEXEC, TFD_TIMER_ABSTIME
+
 cdef extern from "unistd.h" nogil:
+    int close(int fd)
     long syscall(long number, ...)
 
 # The kernel's, on each machine: its seconds have 64 bits.
@@ -40,6 +52,8 @@ cdef enum:
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
     TURN_NS = 1000000
+    # For what is due sooner a turn ends as soon as nothing is ready.
+    AWAITED_NS = 5000000
     # A client that has its reply asks again soon: to wait for that here costs less than a turn of the reactor, whose own timers and
     # sockets wait as long.
     PATIENCE_NS = 200000
@@ -59,6 +73,13 @@ cdef inline int64_t wall_ms() noexcept nogil:
     cdef timespec now
     clock_gettime(CLOCK_REALTIME, &now)
     return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
+
+
+def seconds_by(int clock, double offset):
+    """Return the time of one of the system's clocks, moved by some seconds."""
+    cdef timespec now
+    clock_gettime(clock, &now)
+    return offset + (now.tv_sec + now.tv_nsec / 1e9)
 
 
 cdef inline int64_t monotonic_ns() noexcept nogil:
@@ -139,10 +160,10 @@ cdef class Door:
 
     Args:
         epoll: the descriptor of their epoll.
-        patience: for how many seconds the next request is waited for, where the last two came within as many.
+        patience: the next request is waited for where the last two came within so many seconds.
+        longest: for how many seconds; 0 for as many.
 
     Attributes:
-        awaited: whether somebody waits for the end of this turn: nobody is waited for then.
         lively: whether requests follow one another so closely that the next one is waited for.
     """
 
@@ -164,19 +185,30 @@ cdef class Door:
     # Whether sockets are being served.
     cdef bint serving
     cdef int64_t busy_reads
-    cdef int64_t patience_ns, served_ns
-    cdef readonly bint lively
+    # `end_ns`: of this turn.
+    cdef int64_t patience_ns, longest_ns, served_ns, end_ns
+    cdef public bint lively
     # By table that was changed in this turn, who has others hear of it; and when that was done last.
     cdef dict changed
     cdef int64_t told_ns
+    # What wakes a long wait for that, -1 where waits are short; for when it was set last.
+    cdef int timer
+    cdef int64_t timer_ns
     # What is to leave for other nodes once all that are ready were served; None where nothing is.
     cdef Post post
-    # Whether anything else was put off to the end of this turn.
-    cdef public bint awaited
+    # Whether something waits for the end of this turn: nobody is waited for then.
+    cdef bint awaited
 
-    def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9):
-        self.epoll = epoll
-        self.patience_ns = <int64_t>(patience * 1e9)
+    def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9, double longest=0):
+        cdef epoll_event event
+        self.epoll, self.timer = epoll, -1
+        if longest:
+            self.timer = event.data.fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC)
+            # Told once, it need not be read.
+            event.events = EPOLLIN | EPOLLET
+            if self.timer < 0 or epoll_ctl(epoll, EPOLL_CTL_ADD, self.timer, &event):
+                PyErr_SetFromErrno(OSError)
+        self.patience_ns, self.longest_ns = <int64_t>(patience * 1e9), <int64_t>((longest or patience) * 1e9)
         self.changed = {}
         self.readers = []
         self.answered = []
@@ -185,6 +217,8 @@ cdef class Door:
 
     def __dealloc__(self):
         free(self.peer_buffer)
+        if self.timer > 0:
+            close(self.timer)
 
     def open(self, int fd, Line line):
         """Serve a connection from now on."""
@@ -202,14 +236,30 @@ cdef class Door:
         while len(self.peers) <= fd:
             self.peers.append(None)
         self.peers[fd] = line
+        line.fd = fd
 
     def close(self, int fd):
         """Leave a connection's events to others."""
         if fd < len(self.lines) and self.lines[fd] is not None:
             (<Line>self.lines[fd]).release()
             self.lines[fd] = None
-        if fd < len(self.peers):
+        if fd < len(self.peers) and self.peers[fd] is not None:
+            (<PeerLine>self.peers[fd]).fd = -1
             self.peers[fd] = None
+
+    cpdef end_within(self, double seconds):
+        """Have this turn end in time for something that is due after so long."""
+        if seconds * 1e9 < AWAITED_NS:
+            self.awaited = True
+        else:
+            self.end_ns = min(self.end_ns, monotonic_ns() + <int64_t>(seconds * 1e9))
+
+    cdef inline int mind_calls(self, Core core) except -1:
+        """Have a long turn end soon where Python has run a command: a plug-in's may have given the real reactor something to do."""
+        if core.has_called:
+            core.has_called = False
+            self.end_within(AWAITED_NS / 1e9)
+        return 0
 
     def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
         """Serve what is ready, and what comes within some seconds; return the events of all other sockets as soon as there are any.
@@ -219,29 +269,57 @@ cdef class Door:
         cdef epoll_event[EVENTS_COUNT] events
         cdef list others = None
         cdef int64_t began = monotonic_ns(), end = began + <int64_t>(seconds * 1e9), now
+        self.end_ns = end
         self.calm = True
         self.awaited = False
         cdef int count = self.next(events, end - began if waits else 0)
+        if waits and not count:
+            self.lively = False
         while count > 0:
             others = self.serve_round(events, count)
             now = monotonic_ns()
             self.lively = now - self.served_ns < self.patience_ns
             self.served_ns = now
-            if self.awaited:
-                end = min(end, began + TURN_NS)
-            if self.changed:
-                # To tell of changes costs as much as a hundred of them. So a turn has all of a millisecond where there are many.
-                end = min(end, self.told_ns + TURN_NS)
+            if self.changed and now >= self.told_ns + TURN_NS:
+                # To tell of changes costs as much as many of them, so they gather for a millisecond.
+                self.tell()
+            end = min(self.end_ns, began + TURN_NS) if self.awaited else self.end_ns
             # Others must have their turn: timers, what has just come for them, and what was put off for now.
             if others or not self.calm or now >= end:
                 break
+            if self.changed and self.lively and not self.awaited:
+                self.have_told()
             count = self.next(events, end - now)
         if self.changed:
-            self.told_ns = monotonic_ns()
-            changed, self.changed = self.changed, {}
-            for each in changed.values():
-                each.changed()
+            self.tell()
         return others or ()
+
+    cdef void have_told(self) noexcept:
+        """Be woken for telling, in case that no request comes when it is due.
+
+        To wait for no longer than that would have the kernel set its timer twice a request; this is once a millisecond.
+        """
+        cdef itimerspec when
+        cdef int64_t late_ns = self.told_ns + TURN_NS + TURN_NS // 2
+        if self.timer >= 0 and self.timer_ns != late_ns:
+            self.timer_ns = late_ns
+            memset(&when, 0, sizeof(when))
+            when.it_value.tv_sec, when.it_value.tv_nsec = late_ns // 1000000000, late_ns % 1000000000
+            timerfd_settime(self.timer, TFD_TIMER_ABSTIME, &when, NULL)
+
+    cdef int tell(self) except -1:
+        """Have others hear of what was changed; the turn ends where that is for Python."""
+        cdef Table table
+        self.told_ns = monotonic_ns()
+        changed, self.changed = self.changed, {}
+        for table, each in changed.items():
+            if table.teller is not None:
+                table.teller.tell(table)
+        for table, each in changed.items():
+            if table.teller is None or table.teller.has_left(table):
+                self.calm = False
+                each.changed()
+        return 0
 
     cdef list serve_round(self, epoll_event* events, int count):
         """Read each socket once; return the events of those that this cannot serve, None for none."""
@@ -262,6 +340,8 @@ cdef class Door:
                 line = self.peers[fd]
                 if line is not None and self.serve_peer(fd, <PeerLine>line):
                     continue
+            if fd == self.timer:
+                continue
             if others is None:
                 others = []
             others.append((fd, events[at].events))
@@ -320,7 +400,7 @@ cdef class Door:
         cdef int count
         if self.awaited or not self.lively or most_ns <= 0:
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
-        most_ns = min(most_ns, self.patience_ns)
+        most_ns = min(most_ns, self.longest_ns)
         pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
         with nogil:
             count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
@@ -411,13 +491,13 @@ cdef class Door:
             return False
         line.door = self
         try:
-            if line.sealed is None:
+            if line.unsealer is None:
                 line.receive(self.peer_buffer, size, wall_ms())
             else:
-                line.sealed(PyBytes_FromStringAndSize(self.peer_buffer, size))
+                line.receive_sealed(self.peer_buffer, size, wall_ms())
             self.calm = self.calm and line.calm
         except Exception as error:
-            self.peers[fd] = None
+            self.close(fd)
             line.link.failed(error)
         finally:
             line.door = None
@@ -432,6 +512,7 @@ cdef class Door:
         try:
             line.release()
             engine.run(data, size, wall_ms(), &out)
+            self.mind_calls(engine.core)
             pending = engine.pending
             if pending is not None:
                 if self.serving:

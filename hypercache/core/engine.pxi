@@ -170,9 +170,9 @@ cdef class Engine:
         if self.tracks:
             # And that something has changed which was told to the client before.
             self.core.server.trackers.settle()
-        if self.table.now != now_ms:
+        # A store that a log changes has its own time; nothing of it is looked at here.
+        if (self.core.nothing if self.table.logged else self.table).now != now_ms:
             self.core.keyspace.advance(now_ms)
-            # A store that a log changes has its own time; nothing of it is looked at here.
             if not self.table.direct:
                 self.core.nothing.now = now_ms
         self.large = False
@@ -422,6 +422,7 @@ cdef class Engine:
         if self.queue is not None:
             tell_queue(self)
         self.core.note_ran()
+        self.core.has_called = True
         self.take_replies(self.other.run(requests, self.last_ms, size), out)
         self.core.since_ns = monotonic_ns()
         return 0
@@ -652,6 +653,7 @@ cdef class Engine:
             core.note_ran()
         hits, misses = self.table.hits, self.table.misses
         session, arguments = self.session, self.list_of(request)
+        core.has_called = True
         session.asked = arguments
         session.last_ms = self.last_ms
         if core.changes_session[op]:

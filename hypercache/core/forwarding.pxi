@@ -7,6 +7,11 @@
 # `hypercache.proxy.batches` does. What is said there of order holds here, too: a connection has one pending batch at a time, and what one node is to
 # do of it travels in one message.
 
+from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
+
+cdef size_t SHORT_BUNDLE_BYTES = FORWARD_BATCH_BYTES, UNDER_WAY_BYTES = FORWARD_MAX_BYTES, UNDER_WAY_COUNT = FORWARDS_MAX_COUNT
+cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
+
 cdef enum:
     # So much leaves at once: a node has room for the replies to about as many in one message.
     POST_COUNT = 1024
@@ -29,11 +34,24 @@ cdef class Post:
     """What is to leave for other nodes.
 
     Args:
-        send: sends a `Bundle`.
+        other: sees to the bundles that need more than to be sent and answered (`hypercache.routing.bundles.Bundles`).
+        forwarding: counts what is under way.
+        timeout: how long a command may take, in seconds.
         reads: the reads that a proxy has under way (`hypercache.proxy.batches.Batches`); None at a node.
+
+    Attributes:
+        lines: by node, the link that the last bundle went over.
     """
 
-    cdef object send, reads
+    cdef object other, forwarding, reads
+    cdef double timeout
+    cdef public dict lines
+    cdef dict troubles
+    # What GETs may join, and for which store, level and protocol that was asked last.
+    cdef object lane, lane_store, lane_level
+    cdef bint lane_resp3
+    # The log that has admitted a plain SET since the last flush; None for none.
+    cdef object admitting
     cdef dict bundles
     # What guards and logs are to hear of (`gates.pxi`).
     cdef list gated
@@ -45,9 +63,9 @@ cdef class Post:
     # A door sends all that its round makes; it is doing so.
     cdef bint at_door, ends_round
 
-    def __cinit__(self, send, reads=None):
-        self.send = send
-        self.reads = reads
+    def __cinit__(self, other, forwarding, double timeout, reads=None):
+        self.other, self.forwarding, self.troubles, self.timeout, self.reads = other, forwarding, forwarding.troubles, timeout, reads
+        self.lines = {}
         self.bundles = {}
         self.gated = []
 
@@ -58,14 +76,52 @@ cdef class Post:
             bundle = self.bundles[key] = Bundle(self, node, store, resp3, writes)
         return <Bundle>bundle
 
+    cdef object lane_for(self, Engine engine):
+        """Return the reads that a client's GETs may join, by their keys; None where none may."""
+        level = engine.store.level
+        if engine.store is not self.lane_store or level is not self.lane_level or engine.resp3 != self.lane_resp3:
+            self.lane = self.reads.lane_for(engine.store, 3 if engine.resp3 else 2)
+            self.lane_store, self.lane_level, self.lane_resp3 = engine.store, level, engine.resp3
+        return self.lane
+
+    cdef bint send(self, Bundle bundle) except -1:
+        """Send a bundle that is short, to a node that answers; False where that is for Python, and nothing was done.
+
+        It leaves now, or with the changes that Python tells that node at the end of this turn.
+        """
+        cdef Sender line = self.lines.get(bundle.node)
+        cdef size_t size = bundle.out.size, waiting, waiting_bytes
+        cdef uint8_t[3] head
+        cdef uint32_t number
+        cdef bytes store
+        if line is None or not line.peer.member or bundle.node in self.troubles:
+            return False
+        waiting, waiting_bytes = self.forwarding.waiting + bundle.count, self.forwarding.waiting_bytes + size
+        if size > SHORT_BUNDLE_BYTES or size >= bundle.count * KEPT_BYTES or waiting > UNDER_WAY_COUNT or waiting_bytes > UNDER_WAY_BYTES:
+            return False
+        number, store = line.next_number(), bundle.store.encode()
+        if not number:
+            return False
+        head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>bundle.resp, 0
+        line.begin(COMMAND, IS_NUMBERED, number)
+        add(&line.out, <char*>head, 3)
+        add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
+        add(&line.out, bundle.out.at, size)
+        if not line.end():
+            return False
+        bundle.deadline = <double>line.seconds() + self.timeout
+        line.expect(number, COMMAND, COMMAND_REPLY, bundle, self.timeout)
+        self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
+        self.forwarding.sent += bundle.count
+        line.send(self.ends_round or not bundle.writes)
+        return True
+
     cdef int hand_in(self) except -1:
         """Have guards and logs hear of all batches that are whole; no connection goes on meanwhile."""
-        cdef GatedBatch batch
         self.busy += 1
+        self.admitting = None
         try:
-            for batch in self.gated:
-                if not batch.is_handed_in and batch.pending.since_ns:
-                    batch.hand_in()
+            hand_in_all(self.gated)
         finally:
             self.busy -= 1
         return 0
@@ -78,7 +134,8 @@ cdef class Post:
             bundles, self.bundles = self.bundles, {}
             self.count = self.size = 0
             for bundle in bundles.values():
-                self.send(bundle)
+                if not self.send(bundle):
+                    self.other.send(bundle)
             self.hand_in()
             gated, self.gated = self.gated, []
             self.busy += 1
@@ -93,7 +150,7 @@ cdef class Post:
 
 @cython.final
 cdef class Bundle:
-    """Commands of several connections that one node is sent in one message.
+    """Commands of several connections that one node is sent in one message. It is the sink of the answer.
 
     Attributes:
         node: its id.
@@ -102,6 +159,7 @@ cdef class Bundle:
         count: how many commands they are.
         writes: whether there are any among them that write.
         written: the keys that they write, where this is a proxy.
+        deadline: when nothing of it is tried again any more, by the reactor's clock.
     """
 
     cdef Post post
@@ -109,6 +167,7 @@ cdef class Bundle:
     cdef readonly int resp, count
     cdef readonly bint writes
     cdef readonly list written
+    cdef public double deadline
     cdef list forwarded_batches
     cdef Output out
 
@@ -139,12 +198,28 @@ cdef class Bundle:
         """That of one of the clients."""
         return (<ForwardedBatch>self.forwarded_batches[0]).pending.engine.session
 
-    def take(self, bytes replies not None):
+    def __call__(self, number, answer):
+        """Take the replies, the message that has them, or what came in its place."""
+        forwarding = self.post.forwarding
+        if self.out.size > SHORT_BUNDLE_BYTES:
+            forwarding.count(-self.count, -self.size)
+        else:
+            forwarding.waiting -= self.count
+            forwarding.waiting_bytes -= self.out.size
+        replies = answer if type(answer) is bytes else getattr(answer, "replies", None)
+        if replies is None:
+            self.post.other.take_failure(self, answer)
+            return
+        if self.written or self.node in self.post.troubles:
+            forwarding.delivered(self.node, self.session, self.written)
+        forwarding.answered += self.count
+        self.take(replies)
+
+    cdef int take(self, bytes replies) except -1:
         """Give replies to who waits for them.
 
-        Returns:
-            The forwarded batches that are to be looked at, each with its replies: there is an error among them, or not one for each
-            command. None is in their place where the bytes are no replies. And whether these were all there was.
+        Python looks at those of a forwarded batch where there is an error among them, or not one for each command; None is in their
+        place where the bytes are no replies.
         """
         cdef ForwardedBatch forwarded_batch
         cdef const char* at = PyBytes_AS_STRING(replies)
@@ -177,7 +252,9 @@ cdef class Bundle:
             self.post.busy -= 1
             self.forwarded_batches = None
         self.post.flush()
-        return left, sound and end == size
+        if left or not sound or end != size:
+            self.post.other.take_left(self, left, sound=sound and end == size)
+        return 0
 
     def untaken(self):
         """Return all forwarded batches: there are no replies."""
@@ -380,7 +457,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
         are_gets = are_gets and requests[place].op == GET
     engine.core.note_ran()
     post = engine.router.post
-    reads = post.reads.lane_for(engine.store, 3 if engine.resp3 else 2) if are_gets else None
+    reads = post.lane_for(engine) if are_gets else None
     if reads:
         pending = joined_reads(engine, post, reads, requests, at, found)
         if pending is not None:
@@ -474,7 +551,8 @@ cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, 
     """Let others join GETs that were put into bundles."""
     cdef ForwardedBatch forwarded_batch
     cdef int at, first = pending.count - count
-    cdef int64_t number = post.reads.begin()
+    cdef int64_t number = post.reads.number + 1
+    post.reads.number = number
     for at in range(count):
         forwarded_batch = pending.forwarded_batches[pending.stops[first + at].forwarded_batch]
         if forwarded_batch.keys is None:
@@ -577,6 +655,7 @@ cdef int run_own(Engine engine, Request* request, Output* out) except -1:
     cdef Core core = engine.core
     cdef bytes text
     if not engine.execute(request, out):
+        core.has_called = True
         call = engine.other.call_here
         if engine.table.guarded:
             call = engine.router.bounded(engine.session, call)

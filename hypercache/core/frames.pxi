@@ -8,7 +8,7 @@ from cpython.memoryview cimport PyMemoryView_FromMemory
 from cpython.buffer cimport PyBUF_READ
 
 from hypercache.limits import PERSIST_PART_BYTES
-from hypercache.core.checksum import crc32 as crc32_of_long
+from hypercache.core.checksum import crc32_of_long
 
 cdef extern from *:
     """
@@ -40,12 +40,20 @@ cdef extern from *:
         return ~crc;
     }
 
+    /* What `hypercache.core.checksum` says of the vector registers. */
+    static inline void hc_clear_vectors(void) {
+    #ifdef __x86_64__
+        if (__builtin_cpu_supports("avx")) __asm__ volatile("vzeroupper");
+    #endif
+    }
+
     static inline uint32_t hc_u32(const uint8_t *p) { uint32_t v; memcpy(&v, p, 4); return __builtin_bswap32(v); }
     static inline uint64_t hc_u64(const uint8_t *p) { return __builtin_bswap64(hc_read64(p)); }
     static inline void hc_put32(uint8_t *p, uint32_t v) { v = __builtin_bswap32(v); memcpy(p, &v, 4); }
     static inline void hc_put64(uint8_t *p, uint64_t v) { v = __builtin_bswap64(v); memcpy(p, &v, 8); }
     """
     void hc_crc32_make() nogil
+    void hc_clear_vectors() nogil
     uint32_t hc_crc32(const uint8_t* data, size_t size) nogil
     uint32_t hc_u32(const uint8_t* at) nogil
     uint64_t hc_u64(const uint8_t* at) nogil
@@ -69,7 +77,7 @@ cdef enum:
     DELETE_RECORD = 2
     NS_PER_MS = 1000000
     # From here up the time of a call into Python is well spent.
-    LONG_FRAME_BYTES = 4096
+    LONG_FRAME_BYTES = 2048
     # What `Filling.take` has done, where it was not for others.
     TAKEN = 1
     NOT_LATER = 2
@@ -81,7 +89,9 @@ cdef int64_t LIFE_MAX_NS = 0x7FFFFFFFFFFFFFFF
 cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
     if size < LONG_FRAME_BYTES:
         return hc_crc32(at, size)
-    return crc32_of_long(PyMemoryView_FromMemory(<char*>at, size, PyBUF_READ))
+    checksum = crc32_of_long(PyMemoryView_FromMemory(<char*>at, size, PyBUF_READ))
+    hc_clear_vectors()
+    return checksum
 
 
 # Writing

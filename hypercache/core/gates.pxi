@@ -4,6 +4,10 @@
 # the door's round is over, so what the round has changed is one message to each replica, or one entry. `hypercache.resp.running` and
 # `hypercache.resp.engine` have the same in Python, for commands on several keys and for clients of whom more is to be known.
 
+cdef enum:
+    # Up to so much of several connections' writes is one unit of an entry.
+    JOINT_WRITES_BYTES = 1 << 16
+
 cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
 cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
 
@@ -19,6 +23,7 @@ cdef class GatedBatch:
     cdef object owned
     cdef list entries, requests, slots
     cdef int resp
+    cdef size_t size
     # `is_answered`: nothing is waited for; `outcome` is what `released` is to be given then.
     cdef bint is_handed_in, is_answered
     cdef object outcome
@@ -37,11 +42,11 @@ cdef class GatedBatch:
         self.entries.append(self.pending.engine.core.entries[request.op])
         self.requests.append(arguments)
         self.slots.append(request.slot)
+        self.size += request.end - request.begin
         return 0
 
     cdef int hand_in(self) except -1:
         """Have the guard hold the replies, or the log take the commands. No connection goes on meanwhile."""
-        cdef Engine engine = self.pending.engine
         self.is_handed_in = True
         try:
             if self.log is None:
@@ -54,9 +59,14 @@ cdef class GatedBatch:
             else:
                 self.log.read(self.cleared)
         except Exception as failure:
-            # One bug must not leave the other clients of the round without replies.
-            self.is_answered = True
-            self.outcome = [engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries)
+            self.fail(failure)
+        return 0
+
+    cdef int fail(self, failure) except -1:
+        """Answer with an error: one bug must not leave the other clients of the round without replies."""
+        cdef Engine engine = self.pending.engine
+        self.is_answered = True
+        self.outcome = [engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries)
         return 0
 
     def released(self, fault):
@@ -99,6 +109,76 @@ cdef class GatedBatch:
         return self.post.flush()
 
 
+@cython.final
+cdef class JointWrites:
+    """Writes of several connections that a log takes as if they were one's: a unit costs each member more than a SET does."""
+
+    cdef list batches
+    cdef size_t size
+
+    def __cinit__(self):
+        self.batches = []
+
+    cdef int add(self, GatedBatch batch) except -1:
+        batch.is_handed_in = True
+        self.batches.append(batch)
+        self.size += batch.size
+        return 0
+
+    cdef bint takes(self, GatedBatch batch) except -1:
+        cdef GatedBatch first = self.batches[0]
+        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= JOINT_WRITES_BYTES
+
+    cdef int hand_in(self) except -1:
+        cdef GatedBatch batch = self.batches[0]
+        cdef list requests = []
+        if len(self.batches) == 1:
+            return batch.hand_in()
+        for batch in self.batches:
+            requests += batch.requests
+        try:
+            batch.log.write(batch.resp, requests, self.applied, len(self.batches))
+        except Exception as failure:
+            for batch in self.batches:
+                batch.fail(failure)
+        return 0
+
+    def applied(self, outcome):
+        """Take a reply for each command, or one error line."""
+        cdef GatedBatch batch
+        cdef Py_ssize_t at = 0
+        fault = None
+        for batch in self.batches:
+            at += len(batch.requests)
+            try:
+                batch.applied(outcome if type(outcome) is str else outcome[at - len(batch.requests) : at])
+            except Exception as failure:
+                # One connection's bug must not leave the others without replies.
+                fault = failure
+        if fault is not None:
+            raise fault
+
+
+cdef int hand_in_all(list batches) except -1:
+    """Have guards and logs hear of those that are whole, and of those that come meanwhile: a log may refuse earlier ones at once."""
+    cdef GatedBatch batch
+    cdef JointWrites joint = None
+    cdef Py_ssize_t at = 0
+    while at < len(batches) or joint is not None:
+        batch = batches[at] if at < len(batches) else None
+        if batch is not None and (batch.is_handed_in or not batch.pending.since_ns):
+            at += 1
+        elif batch is not None and (batch.log is None or not batch.pending.writes):
+            batch.hand_in()
+        elif batch is not None and (joint is None or joint.takes(batch)):
+            joint = joint or JointWrites()
+            joint.add(batch)
+        else:
+            joint.hand_in()
+            joint = None
+    return 0
+
+
 cdef int add_reply(Engine engine, entry, bytes reply, Output* out) except -1:
     if PyBytes_AS_STRING(reply)[0] == c"-":
         engine.core.server.count_error(entry, reply)
@@ -126,7 +206,7 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
         if not is_on_one_key(engine, request) or core.writes[request.op] != writes or request.end - begin > PENDING_BATCH_BYTES:
             break
         arguments = engine.list_of(request)
-        if log.refuses(core.entries[request.op], arguments) is not None or (core.grows[request.op] and not has_room_in_log(engine)):
+        if not is_admitted(engine, log, request, arguments) or (core.grows[request.op] and not has_room_in_log(engine)):
             break
         if pending is None:
             core.note_ran()
@@ -145,6 +225,19 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
     engine.last_op = pending.stops[pending.count - 1].op
     engine.runs += pending.count
     pending.begin()
+    return True
+
+
+cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
+    """Say whether a log takes a command; what it says of one plain SET holds for all of the round."""
+    cdef Post post = engine.router.post
+    cdef bint is_plain = request.op == SET and request.count == 3
+    if is_plain and post.admitting is log:
+        return True
+    if log.refuses(engine.core.entries[request.op], arguments) is not None:
+        return False
+    if is_plain:
+        post.admitting = log
     return True
 
 

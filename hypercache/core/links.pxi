@@ -5,21 +5,17 @@
 # peer is a member. `hypercache.wire.decoder` and `hypercache.net.dispatch` are the specification.
 #
 # To have another type of message taken here:
-# 1. Give its type a name in the enum below, and a branch in `PeerLine.is_taken` and in `PeerLine.take`.
+# 1. Give its type a name in the enum of `sending.pxi`, and a branch in `PeerLine.is_taken` and in `PeerLine.take`.
 # 2. The branch calls a function of one's own, `bint take_something(PeerLine line, Frame* frame) except -1`. It has the message's body
-#    in `frame` and may answer with `line.answer`. It returns False where the message is for Python; then nothing may have been done.
+#    in `frame` and may answer as a `Sender`. It returns False where the message is for Python; then nothing may have been done.
+
+from hypercache.limits import LARGE_REPLY_BYTES
 
 cdef enum:
-    COMMAND = 0x50
-    COMMAND_REPLY = 0x51
-    BASE = 1
-    EXTENDED = 2
-    # Flags of an extension.
-    IS_NUMBERED = 0x01
-    IS_REPLY = 0x02
-    IS_STAMPED = 0x08
     # So much more than the rest of a frame is read with it.
     BESIDE_BYTES = 1 << 16
+
+cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES
 
 
 cdef struct Frame:
@@ -36,17 +32,15 @@ cdef struct Frame:
 
 
 @cython.final
-cdef class PeerLine:
-    """Takes what comes over a link to a member, or from a base peer.
+cdef class PeerLine(Sender):
+    """Takes what comes over a link to a member, or from a base peer, of which SETs alone are taken.
 
     Args:
         link: the link, as `hypercache.net.taking.Taking` shows it.
-        longest: by type, the longest payload, in bytes.
-        extended: whether its frames are of version 0x02; of a base peer SETs alone are taken.
-        sealed: verifies what the door has read, and has it fed here; None where there are no seals.
     """
 
-    cdef object link, sealed
+    cdef object answering, unsealer, handler_for
+    cdef dict layouts
     # Makes a CommandReply; the answer to records that were taken, and its frame for a base peer.
     cdef object reply, success
     cdef bytes success_frame
@@ -54,31 +48,37 @@ cdef class PeerLine:
     # What a base peer's SETs go to, and by which name, until Python has had a say; None where it must be asked.
     cdef Table table
     cdef bytes store
+    # What has run the last commands, and where the last records went; None where Python must be asked.
+    cdef Desk desk
+    cdef Target target
     # Who has read what is being taken; None where that was Python.
     cdef Door door
+    # By type, the longest payload that is taken.
     cdef uint32_t[256] longest
+    # When it was read: Unix milliseconds, and by the reactor's clock.
     cdef int64_t now_ms
-    # Whether nothing was left to Python in this read.
-    cdef bint calm
+    cdef double now
+    # Whether nothing was left to Python: in this read, and since the link last said that frames may be taken.
+    cdef bint calm, is_heard
     # The beginning of a frame whose rest is to come, and how long it is whole.
     cdef char* held
     cdef size_t held_size, held_room, needed
-    # Frames that are about to be sent.
-    cdef Output out
-    # By type, how many messages were taken in this read, and how many answers were made.
-    cdef uint32_t[256] taken, answers
+    # The messages that were taken last and are not counted yet: their type, how many they are, and when the first was begun.
+    cdef uint8_t taken_type
+    cdef int taken_count
+    cdef int64_t since_ns
 
-    def __cinit__(self, link, longest, bint extended=True, sealed=None):
+    def __cinit__(self, link):
         cdef int type
-        self.version = EXTENDED if extended else BASE
-        self.link, self.sealed = link, sealed
+        self.version = EXTENDED if self.peer.extended else BASE
+        self.answering, self.unsealer, self.handler_for = link.answering, self.peer.unsealer, self.peer.factory.router.handler_for
+        self.layouts = {}
         self.reply, self.success, self.success_frame = link.REPLY, link.TAKEN, link.TAKEN.encode_frame()
-        for type in range(256):
-            self.longest[type] = min(<uint64_t>longest[type], <uint64_t>0xFFFFFFFF)
+        for type, most in enumerate(self.peer.decoder.limits):
+            self.longest[type] = min(<uint64_t>most, <uint64_t>0xFFFFFFFF)
 
     def __dealloc__(self):
         free(self.held)
-        free(self.out.at)
 
     def feed(self, bytes data not None, int64_t now_ms):
         """See to what was read.
@@ -89,6 +89,31 @@ cdef class PeerLine:
         """
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
+    cdef int receive_sealed(self, char* data, size_t size, int64_t now_ms) except -1:
+        """See to what the door has read, where it must be verified first."""
+        cdef size_t verified, at = open_seals(self.unsealer, data, size, &verified)
+        if verified:
+            self.receive(data, verified, now_ms)
+        if at < size:
+            self.peer.dataReceived(PyBytes_FromStringAndSize(data + at, size - at))
+            self.calm = False
+        return 0
+
+    cdef bint hears(self) except -1:
+        """Take note that something was read; return whether its frames may be taken."""
+        self.now = self.peer.last_heard = self.seconds()
+        if self.is_heard and self.peer.member and self.peer.usable and not self.peer.ended:
+            return True
+        hears = self.link.hears()
+        self.is_heard = hears and self.version == EXTENDED
+        return hears
+
+    cdef int leave(self, const char* data, size_t size) except -1:
+        """Have Python see to some bytes."""
+        self.calm = self.is_heard = False
+        self.peer.receive(PyBytes_FromStringAndSize(data, size))
+        return 0
+
     cdef int receive(self, const char* data, size_t size, int64_t now_ms) except -1:
         cdef size_t used
         cdef bint was_held = self.held_size > 0
@@ -97,24 +122,21 @@ cdef class PeerLine:
         if was_held:
             self.hold(data, size)
             data, size = self.held, self.held_size
-        hears = self.link.hears()
+        hears = self.hears()
         if not hears and not was_held:
             # A frame that Python has begun it gets whole, by header and rest, and no more: reads seldom end with a frame.
             for _ in range(2):
                 used = self.link.lacking()
                 if not 0 < used < size:
                     break
-                self.calm = False
-                self.link.receive(PyBytes_FromStringAndSize(data, used))
+                self.leave(data, used)
                 data, size = data + used, size - used
-                hears = self.link.hears()
+                hears = self.hears()
         if not hears:
             self.held_size = self.needed = 0
-            self.calm = False
-            self.link.receive(PyBytes_FromStringAndSize(data, size))
-            return 0
+            return self.leave(data, size)
         if size < self.needed:
-            self.link.note_unfinished(self.held_size, self.needed, progress=False)
+            self.peer.note_unfinished(self.held_size, self.needed, progress=False)
             return 0
         self.needed = 0
         used = self.run(data, size)
@@ -128,7 +150,7 @@ cdef class PeerLine:
         elif used < size:
             self.hold(data + used, size - used)
         if was_held or self.held_size:
-            self.link.note_unfinished(self.held_size, self.needed, progress=True)
+            self.peer.note_unfinished(self.held_size, self.needed, progress=True)
         return 0
 
     cdef int hold(self, const char* data, size_t size) except -1:
@@ -151,16 +173,18 @@ cdef class PeerLine:
         cdef Frame frame
         cdef size_t at = 0, begin
         cdef int status = WHOLE
-        cdef int64_t since_ns = monotonic_ns()
-        cdef int taken = 0
+        self.since_ns = monotonic_ns()
         while at < size:
             begin = at
-            if self.table is None and self.link.peer.ended:
+            if at and self.table is None and self.peer.ended:
+                self.count_taken()
                 return size
             status = self.read(data + at, size - at, &frame)
+            if status == WHOLE and frame.type != self.taken_type:
+                self.count_taken()
+                self.taken_type = frame.type
             if status == WHOLE and self.is_taken(frame.type) and self.take(&frame):
-                self.taken[frame.type] += 1
-                taken += 1
+                self.taken_count += 1
                 at += frame.length
                 continue
             if status == MORE and self.is_taken(frame.type):
@@ -176,16 +200,14 @@ cdef class PeerLine:
                     break
             if status == ODD or (status == MORE and not self.is_taken(frame.type)):
                 at = size
-            self.settle(taken, since_ns)
-            taken = 0
-            self.calm = False
-            self.link.receive(PyBytes_FromStringAndSize(data + begin, at - begin))
-            since_ns = monotonic_ns()
-            if at < size and not self.link.hears():
+            self.settle()
+            self.leave(data + begin, at - begin)
+            self.since_ns = monotonic_ns()
+            if at < size and not self.hears():
                 # Python does not wait for the end of it.
-                self.link.receive(PyBytes_FromStringAndSize(data + at, size - at))
+                self.leave(data + at, size - at)
                 return size
-        self.settle(taken, since_ns)
+        self.settle()
         return at
 
     cdef int read(self, const char* data, size_t size, Frame* frame) except -2:
@@ -226,7 +248,9 @@ cdef class PeerLine:
         return WHOLE
 
     cdef inline bint is_taken(self, uint8_t type) noexcept:
-        return type == REPLICATE_DATA or (self.version == EXTENDED and (type == COMMAND or type == COMMAND_REPLY or type == RECORDS_TAKEN))
+        if self.version == BASE:
+            return type == REPLICATE_DATA
+        return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_answer(type)
 
     cdef bint take(self, Frame* frame) except -1:
         """See to a message; False where that is for Python, and nothing was done."""
@@ -242,7 +266,15 @@ cdef class PeerLine:
             return take_replicate_data(self, frame)
         if frame.type == RECORDS_TAKEN:
             return take_records_taken(self, frame)
-        return False
+        return take_raft_request(self, frame) if is_raft_request(frame.type) else take_raft_answer(self, frame)
+
+    cdef int tell(self, sink, uint32_t number, answer) except -1:
+        """Give an answer to who waits for it."""
+        try:
+            sink(number, answer)
+        except Exception:
+            self.link.sink_failed()
+        return 0
 
     cdef int note_change(self, Table table) except -1:
         """Have others hear of what a message has changed in a table, if they want to."""
@@ -255,71 +287,75 @@ cdef class PeerLine:
         self.link.changed()
         return 0
 
-    cdef int settle(self, int taken, int64_t since_ns) except -1:
+    cdef int settle(self) except -1:
         """Send the answers to what was taken, and count it."""
-        cdef int type
-        cdef double each
         if self.table is not None:
             table, self.table = self.table, None
             self.note_change(table)
         self.send(self.calm)
-        if taken:
-            each = <double>(monotonic_ns() - since_ns) / taken / 1e9
-            for type in range(256):
-                if self.taken[type]:
-                    self.link.took(type, self.taken[type], each)
-                    self.taken[type] = 0
-                if self.answers[type]:
-                    self.link.sent(type, self.answers[type])
-                    self.answers[type] = 0
+        return self.count_taken()
+
+    cdef int count_taken(self) except -1:
+        cdef int64_t now
+        if not self.taken_count:
+            return 0
+        now = monotonic_ns()
+        meter = self.meter(self.taken_type)
+        meter.received += self.taken_count
+        if not is_raft_request(self.taken_type):
+            # Those are timed until they are answered.
+            (<Durations?>meter.handling).note(<double>(now - self.since_ns) / self.taken_count / 1e9, self.taken_count)
+        if self.version == BASE:
+            self.meter(REPLICATE_RESPONSE).sent += self.taken_count
+        self.taken_count, self.since_ns = 0, now
         return 0
 
-    cdef int send(self, bint at_once) except -1:
-        if self.out.size:
-            frames = PyBytes_FromStringAndSize(self.out.at, self.out.size)
-            self.out.size = 0
-            self.link.outgoing.put_made(frames, at_once=at_once)
-        return 0
 
-    cdef int answer(self, uint8_t type, uint32_t exchange, const char* body, size_t size) except -1:
-        """Answer a request with a message of a type; the peer takes so long a one."""
-        memcpy(self.begin(type, IS_NUMBERED | IS_REPLY, exchange, size), body, size)
-        self.end(size)
-        self.answers[type] += 1
-        return 0
+cdef inline bint is_named(bytes name, const uint8_t* at, size_t size) noexcept:
+    return <size_t>PyBytes_GET_SIZE(name) == size and not memcmp(PyBytes_AS_STRING(name), at, size)
 
-    cdef uint8_t* begin(self, uint8_t type, uint8_t flags, uint32_t exchange, size_t size) except NULL:
-        """Begin a frame; return where its message is to be written, which has so many bytes."""
-        cdef uint8_t* at = <uint8_t*>room_in(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES + size)
-        hc_put32(at, MAGIC)
-        at[4], at[5] = EXTENDED, type
-        hc_put32(at + 6, <uint32_t>(NUMBERED_BYTES + size))
-        at[FRAME_HEAD_BYTES] = flags
-        hc_put32(at + FRAME_HEAD_BYTES + 1, exchange)
-        return at + FRAME_HEAD_BYTES + NUMBERED_BYTES
 
-    cdef int end(self, size_t size) except -1:
-        """End the frame that was begun last."""
-        cdef uint8_t* at = <uint8_t*>self.out.at + self.out.size
-        hc_put32(at + 10, <uint32_t>crc32_of(at + FRAME_HEAD_BYTES, NUMBERED_BYTES + size))
-        self.out.size += FRAME_HEAD_BYTES + NUMBERED_BYTES + size
-        return 0
+@cython.final
+cdef class Desk:
+    """What runs the commands of a link, from one message to the next while these are alike."""
 
-    def ask(self, uint32_t exchange, Bundle bundle not None):
-        """Send commands as a request of that number: now, or with the changes that Python tells the peer at the end of this turn."""
-        cdef bytes store = bundle.store.encode()
-        cdef size_t head = PyBytes_GET_SIZE(store), size = 3 + head + bundle.out.size
-        cdef uint8_t* at = self.begin(COMMAND, IS_NUMBERED, exchange, size)
-        at[0], at[1], at[2] = <uint8_t>head, <uint8_t>bundle.resp, 0
-        memcpy(at + 3, PyBytes_AS_STRING(store), head)
-        memcpy(at + 3 + head, bundle.out.at, bundle.out.size)
-        self.end(size)
-        self.send(bundle.post.ends_round or not bundle.writes)
+    cdef object desk, room, departures
+    cdef Engine engine
+    cdef bytes store
+    cdef uint8_t resp
+
+    cdef bint serves(self, PeerLine line, const uint8_t* head) except -1:
+        """Say whether it is what `CommandHandler.desk_for` would return for a message."""
+        if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not self.engine.table.direct:
+            return False
+        if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
+            return False
+        return not (self.room.is_in_use or self.departures.waiting_bytes) and line.outgoing.writable
+
+
+cdef Desk desk_for(PeerLine line, const uint8_t* head):
+    """Return what runs the commands of a message; None where that is for Python."""
+    cdef Desk desk = line.desk
+    line.desk = None
+    if desk is not None:
+        if desk.serves(line, head):
+            return desk
+        desk.desk.served(0)
+    handler, store = line.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
+    found = handler.desk_for(line.peer, store, head[1]) if hasattr(handler, "desk_for") else None
+    if found is None:
+        return None
+    desk = Desk()
+    desk.desk, desk.engine, desk.store, desk.resp = found, found.engine, store, head[1]
+    desk.room, desk.departures = handler.room, line.peer.departures
+    desk.engine.look_again()
+    return desk
 
 
 cdef bint take_command(PeerLine line, Frame* frame) except -1:
     """Run commands of another node's clients, and answer with their replies (`hypercache.routing.command_handler`)."""
     cdef const uint8_t* at = frame.body
+    cdef Desk desk
     cdef Engine engine
     cdef Output out
     cdef size_t head
@@ -327,27 +363,31 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
     if frame.flags != IS_NUMBERED or frame.size < 3 or at[2]:
         return False
     head = 3 + at[0]
-    if head > frame.size:
-        return False
-    desk = line.link.desk_for(COMMAND, PyBytes_FromStringAndSize(<const char*>at + 3, at[0]), at[1])
+    desk = desk_for(line, at) if head <= frame.size else None
     if desk is None:
         return False
-    engine = <Engine?>desk.engine
+    engine = desk.engine
     out = engine.core.take_output()
     try:
-        engine.look_again()
         engine.run_through(<const char*>at + head, frame.size - head, line.now_ms, &out)
-        if engine.long_texts is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.longest[COMMAND_REPLY]:
-            line.answer(COMMAND_REPLY, frame.exchange, out.at, out.size)
-            desk.served(out.size)
+        if line.door is not None:
+            line.door.mind_calls(engine.core)
+        if engine.long_texts is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.carried[COMMAND_REPLY]:
+            line.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
+            add(&line.out, out.at, out.size)
+            line.end()
+            if out.size > LARGE_REPLIES_BYTES or engine.closing or engine.held_size or engine.arriving is not None:
+                desk.desk.served(out.size)
+            else:
+                line.desk = desk
             line.note_change(engine.table)
         else:
             # Its answer may be there at once, and leaves behind those before.
             line.calm = False
             line.send(False)
             pieces = engine.pieces_of(&out) if engine.long_texts is not None else [PyBytes_FromStringAndSize(out.at, out.size)]
-            line.link.answer(desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
-            desk.handler.changed()
+            line.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
+            desk.desk.handler.changed()
     except Exception:
         # A command's bug is its own; the peer hears that there was one.
         line.send(False)
@@ -360,6 +400,9 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
 
 cdef bint take_command_reply(PeerLine line, Frame* frame) except -1:
     """Give replies to who waits for them."""
-    if frame.flags != IS_NUMBERED | IS_REPLY:
+    sink = line.sink_of(frame.exchange, COMMAND_REPLY, line.now) if frame.flags == IS_NUMBERED | IS_REPLY else None
+    if sink is None:
         return False
-    return line.link.exchanges.answer(frame.exchange, line.reply(PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)))
+    replies = PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)
+    line.tell(sink, frame.exchange, replies if type(sink) is Bundle else line.reply(replies))
+    return True

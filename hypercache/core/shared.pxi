@@ -21,7 +21,6 @@ cdef class PendingBatch
 cdef class GatedBatch
 cdef class Post
 cdef class Line
-cdef class PeerLine
 cdef class Stage
 cdef class Programme
 cdef class Queue
@@ -49,6 +48,8 @@ cdef class Core:
     cdef readonly object server, keyspace
     cdef readonly Memory memory
     cdef public bint paused
+    # Whether Python has run a command since the door last looked.
+    cdef bint has_called
     cdef public int64_t slow_ns
     cdef public int64_t received, sent
     # What stands for the table of a store that has none.

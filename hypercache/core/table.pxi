@@ -62,6 +62,8 @@ cdef class Table:
     cdef Position hand
     cdef uint32_t hand_place
     cdef public object dirty, received, lapsed, owned
+    # Tells members of what `dirty` has (`telling.pxi`); None where nobody does.
+    cdef public Teller teller
     cdef object deleted
     # Of those: asking Python for their count was a tenth of a write of a new key.
     cdef dict deleted_by_slot

@@ -33,10 +33,11 @@ class Answering:
 
     Attributes:
         turns: the answers to a base peer that wait for one that is not ready.
+        later: how many answers to an extended peer are not ready.
         last_payload_of, last_payload: the answer to an extended peer that was encoded last, and its payload.
     """
 
-    __slots__ = ("_factory", "_later", "_link", "last_payload", "last_payload_of", "turns")
+    __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "turns")
 
     def __init__(self, link: PeerLink) -> None:
         self.turns = Turns(link.put)
@@ -44,13 +45,12 @@ class Answering:
         self._factory = link.factory
         self.last_payload_of: Message = KeepAlive()
         self.last_payload = b""
-        # How many answers to an extended peer are not ready.
-        self._later = 0
+        self.later = 0
 
     @property
     def pending(self) -> int:
         """How many answers are not ready, or wait for one that is not."""
-        return len(self.turns) + self._later
+        return len(self.turns) + self.later
 
     # Base peers
 
@@ -120,11 +120,11 @@ class Answering:
 
     def reply_later(self, answer: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None) -> None:
         """Send an answer to an extended peer when it is ready. ``done`` is called when the request is dealt with."""
-        self._later += 1
+        self.later += 1
         started = time.perf_counter()
 
         def ready(result: Any) -> None:
-            self._later -= 1
+            self.later -= 1
             self._factory.metrics.meter(message_type).took(time.perf_counter() - started)
             if done is not None:
                 done()

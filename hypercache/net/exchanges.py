@@ -17,15 +17,14 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
+from hypercache.net.latency import Latency
+from hypercache.wire import Message
 from hypercache.wire.messages import GenericError
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from hypercache.net.latency import Latency
-    from hypercache.wire import Message
-
-Sink = Callable[[int, "Message | RequestError"], None]
+Sink = Callable[[int, Message | RequestError], None]
 """Takes a request's number and its answer, a GenericError too, or why there is none."""
 
 NUMBER_MAX: Final = (1 << 32) - 1
@@ -37,23 +36,26 @@ class Numbers:
     """The numbers of a node's requests: one source for all its links, so that a request may move from one to another.
 
     They begin anew behind `NUMBER_MAX`; 0 is never given.
+
+    Attributes:
+        next: the one that is given next, unless they must begin anew.
     """
 
-    __slots__ = ("_next",)
+    __slots__ = ("next",)
 
     def __init__(self) -> None:
-        self._next = 1
+        self.next = 1
 
     def take(self, count: int) -> int:
         """Return the first of ``count`` numbers in a row."""
-        first = self._next
+        first = self.next
         if first + count - 1 > NUMBER_MAX:
             first = 1
-        self._next = first + count
+        self.next = first + count
         return first
 
 
-class _Run(msgspec.Struct):
+class Run(msgspec.Struct):
     """Requests in a row whose answers, all of one type, go to one place."""
 
     answer_type: int
@@ -72,26 +74,25 @@ class Exchanges:
     Attributes:
         in_order: the peer answers in order, and knows no numbers.
         now: when the answers that are taken were read, by the reactor's clock.
+        numbered: what is waited for, by its number; always the same dictionary, which `hypercache/core/sending.pxi` uses, too.
+        earliest: no deadline is before this one.
     """
 
-    __slots__ = ("_earliest", "_ended", "_highest", "_numbered", "_runs", "_waiting", "in_order", "now")
+    __slots__ = ("_ended", "_runs", "_waiting", "earliest", "in_order", "now", "numbered")
 
     def __init__(self) -> None:
         self.in_order = True
         self.now = 0.0
-        self._runs: deque[_Run] = deque()
-        self._numbered: dict[int, _Run] = {}
+        self._runs: deque[Run] = deque()
+        self.numbered: dict[int, Run] = {}
         # How many of `_runs` are not answered.
         self._waiting = 0
-        # No deadline is before this one.
-        self._earliest = inf
-        # No number that was ever expected is above this one: only a number that is not may still be waited for.
-        self._highest = 0
+        self.earliest = inf
         # Why nothing is answered any more.
         self._ended = ""
 
     def __len__(self) -> int:
-        return len(self._numbered) + self._waiting
+        return len(self.numbered) + self._waiting
 
     def expect(
         self,
@@ -123,38 +124,36 @@ class Exchanges:
             raise LinkLostError(self._ended)
         assert count > 0
         last = first + count - 1
-        if first > self._highest:
-            self._highest = last
-        elif not self.in_order and not self._numbered.keys().isdisjoint(range(first, last + 1)):
+        if not self.in_order and not self.numbered.keys().isdisjoint(range(first, last + 1)):
             raise BusyError(f"a request numbered {first} to {last} is not answered yet")
-        run = _Run(answer_type, sink, deadline, first, count, round_trips, started)
-        if deadline < self._earliest:
-            self._earliest = deadline
+        run = Run(answer_type, sink, deadline, first, count, round_trips, started)
+        if deadline < self.earliest:
+            self.earliest = deadline
         if self.in_order:
             self._runs.append(run)
             self._waiting += count
         elif count == 1:
-            self._numbered[first] = run
+            self.numbered[first] = run
         else:
-            self._numbered.update(zip(range(first, last + 1), repeat(run)))
+            self.numbered.update(zip(range(first, last + 1), repeat(run)))
 
     def forget(self, number: int) -> None:
         """Take back what was expected of an extended peer: the request could not be sent, and its sink is not called."""
-        self._numbered.pop(number, None)
+        self.numbered.pop(number, None)
 
     def expects(self, number: int) -> bool:
         """Say whether the request of that number is not answered yet."""
-        return number in self._numbered
+        return number in self.numbered
 
     def prolong(self, number: int, deadline: float) -> None:
         """Wait longer for an answer that has begun to arrive. ``deadline`` is by the reactor's clock."""
-        run = self._numbered.get(number)
+        run = self.numbered.get(number)
         if run is not None and run.deadline < deadline:
             run.deadline = deadline
 
     def refuse(self, number: int, error: RequestError) -> None:
         """Tell who waits for a numbered request that it did not get through."""
-        run = self._numbered.pop(number, None)
+        run = self.numbered.pop(number, None)
         if run is not None:
             _tell(run.sink, number, error)
 
@@ -166,10 +165,10 @@ class Exchanges:
             message: the answer; one of another type than expected leaves the request waiting, but for a GenericError.
             retry_after_ms: when the peer may be asked again, where a GenericError said so: the sink gets a RefusedError then.
         """
-        run = self._numbered.get(number)
+        run = self.numbered.get(number)
         if run is None or (message.TYPE not in (run.answer_type, 0xFF)):
             return False
-        del self._numbered[number]
+        del self.numbered[number]
         run.answered += 1
         if run.answered == run.count and run.round_trips is not None:
             run.round_trips.record(self.now - run.started, run.count)
@@ -218,20 +217,20 @@ class Exchanges:
         that is late ends all: those that are late fail with DeadlineError, the others with LinkLostError, and whoever gets a number
         from this must end the link.
         """
-        if now < self._earliest:
+        if now < self.earliest:
             return 0
         error = DeadlineError("no answer came in time")
-        late = [number for number, run in self._numbered.items() if run.deadline <= now]
+        late = [number for number, run in self.numbered.items() if run.deadline <= now]
         overdue = sum(run.count - run.answered for run in self._runs if run.deadline <= now)
-        self._earliest = min((run.deadline for run in self._numbered.values() if run.deadline > now), default=inf)
+        self.earliest = min((run.deadline for run in self.numbered.values() if run.deadline > now), default=inf)
         if overdue:
             reason = "it did not answer in time, and what it answers late would be taken for something else"
             lost = LinkLostError(reason)
             self._end(reason, lambda run: error if run.deadline <= now else lost)
             return overdue + len(late)
-        self._earliest = min(self._earliest, min((run.deadline for run in self._runs), default=inf))
+        self.earliest = min(self.earliest, min((run.deadline for run in self._runs), default=inf))
         for number in late:
-            run = self._numbered.pop(number, None)
+            run = self.numbered.pop(number, None)
             # One that was told before may have ended the link, and all the others with it.
             if run is not None:
                 _tell(run.sink, number, error)
@@ -241,12 +240,13 @@ class Exchanges:
         """Tell everybody who waits that no answer comes, and let nobody wait any more: the link is lost."""
         self._end(str(error), lambda run: error)
 
-    def _end(self, reason: str, error_for: Callable[[_Run], RequestError]) -> None:
+    def _end(self, reason: str, error_for: Callable[[Run], RequestError]) -> None:
         self._ended = self._ended or reason
-        numbered, self._numbered = self._numbered, {}
+        numbered = self.numbered.copy()
+        self.numbered.clear()
         runs, self._runs = self._runs, deque()
         self._waiting = 0
-        self._earliest = inf
+        self.earliest = inf
         for number, run in numbered.items():
             _tell(run.sink, number, error_for(run))
         for run in runs:
@@ -273,4 +273,9 @@ def _tell(sink: Sink, number: int, answer: Message | RequestError) -> None:
     try:
         sink(number, answer)
     except Exception:  # noqa: BLE001 - who asked has a fault; the answers behind belong to others
-        _log.failure("an answer could not be taken")
+        report_sink()
+
+
+def report_sink() -> None:
+    """Log what a sink has just raised."""
+    _log.failure("an answer could not be taken")

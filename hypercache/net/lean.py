@@ -42,6 +42,9 @@ ROUNDS_PER_TURN: Final = 4
 """How often what is put off by what was put off runs within one turn, before it has to wait for the next."""
 JOINED_SECONDS: Final = 0.005
 """For how long turns follow one another without the real reactor, each turn of which costs as much as five requests."""
+LONG_TURN_SECONDS: Final = 0.1
+"""How long a turn may be where the real reactor has nothing to watch. The kernel sets a timer that is nearer than its own
+next tick anew for each wait, which costs a fifth of a request."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """New connections that a port takes in a turn."""
 
@@ -68,7 +71,8 @@ class LeanReactor:
     """Stands in for a reactor; what it has no part in goes to the real one.
 
     Args:
-        alone: whether that has nothing else to serve but timers: then it waits for up to `JOINED_SECONDS` while requests come.
+        alone: whether that has little else to serve but timers: then it waits for up to `JOINED_SECONDS` while requests come, and
+            until its next timer where it has nothing else.
 
     Attributes:
         ends_turns: what is put off for no time while sockets are served runs when they all are.
@@ -103,6 +107,10 @@ class LeanReactor:
         self._closing = threading.Lock()
         self._waker = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._waker, select.EPOLLIN)
+        # What the real reactor reads for its own sake; what wakes it ends a turn.
+        self._internal = getattr(reactor, "_internalReaders", ()) if alone and getattr(reactor, "waker", None) else None
+        if self._internal is not None:
+            self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)
         # Endpoints choose their ways by what a reactor provides.
         directlyProvides(self, providedBy(reactor))
         reactor.addReader(self)
@@ -158,8 +166,8 @@ class LeanReactor:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
         """Call later; what waits for no time is called at the end of the turn, where there is one."""
-        if self._serving and delay < JOINED_SECONDS and self.door is not None:
-            self.door.awaited = True
+        if self._serving and delay < LONG_TURN_SECONDS and self.door is not None:
+            self.door.end_within(delay)
         if delay or not self._serving:
             later: IDelayedCall = self._reactor.callLater(delay, callable, *args, **kw)
             return later
@@ -244,14 +252,23 @@ class LeanReactor:
         """Serve the sockets that are ready; while they keep coming, and no timer is due, go on with that."""
         door = self.door
         self._turn()
-        if self.alone and door is not None and door.lively:
-            end = self.seconds() + JOINED_SECONDS
-            while door.lively and not self._epoll.closed:
-                timeout = self._reactor.timeout()
-                seconds = min(end - self.seconds(), JOINED_SECONDS if timeout is None else timeout)
-                if seconds <= 0:
-                    break
-                self._turn(seconds)
+        if not (self.alone and door is not None and door.lively):
+            return
+        end = self.seconds() + JOINED_SECONDS
+        while door.lively and not self._epoll.closed:
+            seconds = LONG_TURN_SECONDS if self._has_no_others() else end - self.seconds()
+            timeout = self._reactor.timeout()
+            if timeout is not None and timeout < seconds:
+                seconds = timeout
+            if seconds <= 0:
+                break
+            self._turn(seconds)
+
+    def _has_no_others(self) -> bool:
+        """Say whether the real reactor watches nothing but this one, and what wakes it."""
+        if self._internal is None or self._reactor.getWriters():
+            return False
+        return len(self._reactor.getReaders()) <= len(self._internal) + 1
 
     def _turn(self, seconds: float = 0.0) -> None:
         """Serve what is ready, or comes within some seconds, then run what was put off meanwhile."""
@@ -286,6 +303,9 @@ class LeanReactor:
             if each is None or (closed and number in closed):
                 if number == self._waker:
                     self._take_over()
+                elif each is None and self.door is not None:
+                    # The real reactor may have been woken.
+                    self.door.lively = False
                 continue
             why: Any = None
             reading = False
@@ -387,7 +407,7 @@ def door_of(epoll: int, *, alone: bool) -> Any:
         return None
     from hypercache.core._compiled import Door
 
-    return Door(epoll, JOINED_SECONDS) if alone else Door(epoll)
+    return Door(epoll, JOINED_SECONDS, LONG_TURN_SECONDS) if alone else Door(epoll)
 
 
 def _nothing(call: DelayedCall) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred, fail
@@ -32,21 +32,16 @@ from hypercache.net.transfers import Arrivals
 from hypercache.net.unfinished import Unfinished
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
-from hypercache.wire.messages import Command, CommandReply
 from hypercache.wire.seals import Sealer, Unsealer
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.errors import WireError
-    from hypercache.net.exchanges import Sink
     from hypercache.net.peer import PeerFactory
     from hypercache.wire.messages import Hello, HelloReply
 
 _log = Logger()
-
-_BUNDLE_HEAD_BYTES: Final = 512
-"""More than stands before the commands of a Command message."""
 
 
 class Meant(msgspec.Struct, frozen=True):
@@ -80,6 +75,8 @@ class PeerLink(SendingLink):
         layering: what frames go through.
         farewell: its end in good order.
         arrivals: what comes in parts.
+        sealer, unsealer: sign what is written, and verify what is read before anything else sees it; None without seals.
+        reading: its socket is read; it is not while too much waits that more would add to.
         ended: nothing more is handled.
         ending: why it ends; empty while it does not.
     """
@@ -107,7 +104,7 @@ class PeerLink(SendingLink):
         self._parting = False
         self._deadline = inf
         self._untouched = True
-        self._reading = True
+        self.reading = True
         self._pauses = 0
         self._unfinished = Unfinished(factory.budget, factory.settings.frame_timeout)
         self._lost: list[Deferred[None]] = []
@@ -116,8 +113,8 @@ class PeerLink(SendingLink):
         self._dispatcher = Dispatcher(self)
         # Takes frames first; None while none may be.
         self._taking: Taking | None = None
-        # Verifies what is read before anything else sees it; None where there are no seals.
-        self._unsealer: Unsealer | None = None
+        self.sealer: Sealer | None = None
+        self.unsealer: Unsealer | None = None
 
     # Becoming a link
 
@@ -223,7 +220,7 @@ class PeerLink(SendingLink):
             assert self.said is not None
             assert self.greeting is not None
             own, other = self.said.nonce, self.greeting.nonce
-            self.sealer, self._unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
+            self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
         self._take_compiled()
         self.machine.trust()
@@ -231,6 +228,8 @@ class PeerLink(SendingLink):
     def _take_compiled(self) -> None:
         if not self.layering.is_there:
             self._taking = taking_for(self, self._dispatcher.answering)
+        if self._taking is not None and self.extended:
+            self.line = self._taking.line
 
     # Life cycle
 
@@ -273,7 +272,7 @@ class PeerLink(SendingLink):
                 self.machine.fail()
             elif self.state not in (LinkState.CLOSING, LinkState.ERROR):
                 self.machine.close()
-            if not self._reading:
+            if not self.reading:
                 # TLS ends when the peer's word of that is read.
                 self.transport.resumeProducing()
             self.outgoing.close()
@@ -333,14 +332,14 @@ class PeerLink(SendingLink):
 
     def dataReceived(self, data: bytes) -> None:
         """Handle everything that one read completes, in compiled code where that can."""
-        unsealer = self._unsealer
+        unsealer = self.unsealer
         if unsealer is not None:
             data = unsealer.open(data)
         if self._taking is None:
             self.receive(data)
         elif not self.ended:
             self._taking.feed(data)
-        unsealer = self._unsealer
+        unsealer = self.unsealer
         if unsealer is not None and not self.ended:
             if unsealer.fault is not None:
                 self.layers_failed(unsealer.fault)
@@ -350,7 +349,7 @@ class PeerLink(SendingLink):
     @property
     def is_sealed(self) -> bool:
         """Whether what is read must be verified by its seals, which `dataReceived` does."""
-        return self._unsealer is not None
+        return self.unsealer is not None
 
     def receive(self, data: bytes) -> None:
         """Handle everything that some bytes complete, and write all answers at once."""
@@ -377,7 +376,7 @@ class PeerLink(SendingLink):
         try:
             self._dispatcher.dispatch(arrived, now_ms)
             while decoder.stopped and not self.ended:
-                arrived = decoder.feed(b"" if self._unsealer is None else self._unsealer.open(decoder.take_back()))
+                arrived = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_back()))
                 self._dispatcher.dispatch(arrived, now_ms)
             factory.before_answers()
         finally:
@@ -394,8 +393,8 @@ class PeerLink(SendingLink):
 
     def note_unfinished(self, held: int, awaited: int, *, progress: bool) -> None:
         """Take note of what is held of a frame, as `hypercache.net.unfinished.Unfinished`; where all is too much, end the link."""
-        if self._unsealer is not None and self._unsealer.held:
-            held, awaited = held + len(self._unsealer.held), self._unsealer.awaited_bytes
+        if self.unsealer is not None and self.unsealer.held:
+            held, awaited = held + len(self.unsealer.held), self.unsealer.awaited_bytes
         self._unfinished.note(self.last_heard, held, awaited, progress=progress)
         if self._unfinished.exceeds_budget():
             self._unfinished.release()
@@ -408,18 +407,6 @@ class PeerLink(SendingLink):
     def layers_failed(self, error: WireError) -> None:
         """End the link: a layer that had held frames back hands up one that is no good."""
         self._dispatcher.layers_failed(error)
-
-    # Sending what compiled code has gathered
-
-    def ask_bundle(self, bundle: Any, sink: Sink, *, timeout: float) -> None:
-        """Send a Command message of a `hypercache.core._compiled.Bundle`, as `ask` would."""
-        if self._taking is None or not self.extended or bundle.size + _BUNDLE_HEAD_BYTES > self.longest[Command.TYPE]:
-            self.ask(Command(bundle.resp, 0, bundle.store, bundle.commands), sink, timeout=timeout)
-            return
-        self.check_room()
-        number = self.factory.numbers.take(1)
-        self._expect(Command.TYPE, number, CommandReply.TYPE, sink, timeout)
-        self._taking.line.ask(number, bundle)
 
     # Pausing and ending
 
@@ -442,7 +429,7 @@ class PeerLink(SendingLink):
         """Go on after an answer that had to be waited for."""
         if self._parting and not self._dispatcher.pending:
             self.lose(self.ending)
-        elif not self._reading:
+        elif not self.reading:
             self.steer_reading()
         if self.farewell.begun:
             self.farewell.check()
@@ -451,10 +438,10 @@ class PeerLink(SendingLink):
         """Read on only while there is room for what that makes: answers that are not ready, or that the peer does not read."""
         if not self.connected_now or self.ended:
             return
-        most = PENDING_ANSWERS_MAX_COUNT if self._reading else PENDING_ANSWERS_MAX_COUNT // 2
+        most = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
         wanted = not self._pauses and self._dispatcher.pending < most and not self.outgoing.crowded
-        if wanted != self._reading:
-            self._reading = wanted
+        if wanted != self.reading:
+            self.reading = wanted
             if wanted:
                 self.last_heard = self.factory.clock.seconds()
                 self._unfinished.go_on(self.last_heard)
@@ -467,7 +454,7 @@ class PeerLink(SendingLink):
 
         ``now`` is by the reactor's clock.
         """
-        if self._pauses or not (self._reading or self.ended or self.outgoing.crowded):
+        if self._pauses or not (self.reading or self.ended or self.outgoing.crowded):
             # It is this side that does not read: answers of its own are not ready.
             return 0.0
         silent: float = now - max(self.last_heard, self.outgoing.moved)
@@ -476,8 +463,8 @@ class PeerLink(SendingLink):
     def deafen(self) -> None:
         """Handle nothing more, and read nothing more."""
         self.ended = True
-        if self._reading:
-            self._reading = False
+        if self.reading:
+            self.reading = False
             self.transport.pauseProducing()
 
     def part(self, reason: str) -> None:
@@ -495,7 +482,7 @@ class PeerLink(SendingLink):
 
         ``now`` is by the reactor's clock, ``wall`` in Unix seconds.
         """
-        if self._reading and self._unfinished.is_late(now):
+        if self.reading and self._unfinished.is_late(now):
             self.lose("a frame was not whole in time")
         elif now >= self._deadline:
             self._out_of_time()

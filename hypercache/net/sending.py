@@ -47,6 +47,7 @@ class SendingLink(Protocol):
         streams: bulk transfers.
         departures: the messages on their way that exceed a frame.
         kept: long commands that both ends keep.
+        line: sends in compiled code (`hypercache/core/sending.pxi`); None without that, to a base peer, and where there are layers.
     """
 
     transport: Any
@@ -72,6 +73,7 @@ class SendingLink(Protocol):
         )
         self.departures = Departures(self)
         self.kept = KeptCommands(self)
+        self.line: Any = None
         # Who is paused while the peer does not read.
         self._producers: list[Any] = []
         self._sending = True

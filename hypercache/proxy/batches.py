@@ -235,11 +235,6 @@ class Batches:
             lane = self._gathered[store.name, resp] = {}
         return lane
 
-    def begin(self) -> int:
-        """Return the number of a new run."""
-        self.number += 1
-        return self.number
-
     def joins(self, count: int) -> bool:
         """Have so many GETs wait for others; return whether they may."""
         if self.waiting + count > FORWARDS_MAX_COUNT:

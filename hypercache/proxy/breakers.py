@@ -48,19 +48,19 @@ class Breakers:
         self._backoff = backoff  # for how long a node is left alone first, in seconds
         self._backoff_max = max(backoff, backoff_max)  # for how long at most, in seconds
         self._patience = patience  # how long the outcome of a request is waited for, in seconds
-        self._troubles: dict[int, _Trouble] = {}
+        self.troubles: dict[int, _Trouble] = {}  # the nodes that have failed since they last answered
         # `opened`: how often a node was left alone.
         # `refused`: how many requests were not sent therefore.
         self.opened = self.refused = 0
 
     def is_open(self, node: int) -> bool:
         """Say whether a node is to be left alone now."""
-        trouble = self._troubles.get(node)
+        trouble = self.troubles.get(node)
         return trouble is not None and trouble.until > self._seconds()
 
     def allows(self, node: int) -> bool:
         """Say whether a request may be sent to a node; to be asked once for each."""
-        trouble = self._troubles.get(node)
+        trouble = self.troubles.get(node)
         if trouble is None or not trouble.until:
             return True
         now = self._seconds()
@@ -76,9 +76,9 @@ class Breakers:
         """Record that a request was not answered or could not be sent. It ``began`` at that time of the reactor's clock."""
         if not self._failures:
             return
-        trouble = self._troubles.get(node)
+        trouble = self.troubles.get(node)
         if trouble is None:
-            trouble = self._troubles[node] = _Trouble(began, 0, self._backoff)
+            trouble = self.troubles[node] = _Trouble(began, 0, self._backoff)
         trouble.since = min(trouble.since, began)
         trouble.failures += 1
         now = self._seconds()
@@ -93,13 +93,13 @@ class Breakers:
 
     def succeeded(self, node: int) -> None:
         """Take note that a node answered, or that there is a new link to it."""
-        if node in self._troubles:
-            del self._troubles[node]
+        if node in self.troubles:
+            del self.troubles[node]
 
     def figures(self) -> dict[str, int]:
         """Return what operators see."""
         return {
-            "breakers_open": sum(self.is_open(node) for node in self._troubles),
+            "breakers_open": sum(self.is_open(node) for node in self.troubles),
             "breakers_opened": self.opened,
             "breakers_refused": self.refused,
         }

@@ -44,6 +44,7 @@ class ProxyForwarding(Forwarding):
         self._seconds: Callable[[], float] = clock.seconds
         self._find = link_to
         self._breakers = breakers
+        self.troubles = breakers.troubles
         self._wrote = wrote
 
     def send(self, node: int, session: Session, pieces: Sequence[Piece], flags: int = 0) -> None:

@@ -28,6 +28,8 @@ class JointAnswers:
     def __init__(self, clock: Any) -> None:
         self._clock = clock
         self._open: dict[PeerLink, _Joint] = {}
+        # Lines on which compiled code gathers such answers.
+        self._watched: list[Any] = []
 
     def answer(self, link: PeerLink, number: int) -> None:
         """Have the request of that number answered, which came over a link and was taken."""
@@ -41,8 +43,24 @@ class JointAnswers:
             # It leaves with what else this read makes.
             self.end(link)
 
+    def watch(self, line: Any) -> None:
+        """Have a line answer soon, if nothing that it sends takes its answer along."""
+        if not self._watched:
+            self._clock.callLater(JOINT_ANSWERS_SECONDS, self._end_watch)
+        self._watched.append(line)
+        line.is_watched = True
+
+    def _end_watch(self) -> None:
+        watched, self._watched = self._watched, []
+        for line in watched:
+            line.is_watched = False
+            if line.answer_taken(ANSWERS_DELAY_SECONDS):
+                self.watch(line)
+
     def end(self, link: PeerLink) -> None:
         """Answer now what a link's peer has told of."""
+        if link.line is not None:
+            link.line.answer_taken()
         joint = self._open.pop(link, None)
         if joint is not None and not link.ended:
             link.send(RecordsTaken(struct.pack(f">{len(joint.numbers)}I", *joint.numbers)))

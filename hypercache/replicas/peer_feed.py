@@ -106,6 +106,12 @@ class PeerFeed:
         return more
 
     @property
+    def is_steady(self) -> bool:
+        """Whether compiled code can tell the member of changes."""
+        link = self.link
+        return link is not None and link.line is not None and not link.factory.settings.batch.delay and self.feed.is_steady
+
+    @property
     def takes_runs(self) -> bool:
         """Whether the member can be told of records at once (`tell`)."""
         return self.feed.takes_runs and self.usable
@@ -119,19 +125,20 @@ class PeerFeed:
             self._ask(link, number, payloads)
             return
         try:
-            link.ask_made(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self._answered)
+            link.ask_made(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self.answered)
         except RequestError:
             self._failed(number)
 
     def _ask(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:
-            link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self._answered, stream)
+            link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.answered, stream)
         except RequestError as error:
             for number in range(first, first + len(payloads)):
                 self._failed(number)
             _log.debug("nothing can be sent to {address}: {reason}", address=link.address, reason=error)
 
-    def _answered(self, number: int, answer: Message | RequestError) -> None:
+    def answered(self, number: int, answer: Message | RequestError) -> None:
+        """Take the member's answer to a request, or why there is none."""
         if answer.__class__ is ReplicateResponse and answer.status == Status.SUCCESS:
             self.feed.acknowledged(number)
             self._settled(self.feed)

@@ -41,6 +41,7 @@ class ReplicateHandler:
 
     def __init__(self, applier: Applier, synced: Callable[[int], None] | None = None, joint: JointAnswers | None = None) -> None:
         self._applier = applier
+        self.keyspace = applier.keyspace
         self._apply = applier.apply
         self._synced = synced
         self._joint = joint
@@ -64,10 +65,10 @@ class ReplicateHandler:
         except UnicodeDecodeError:
             return None
 
-    def took(self, link: PeerLink, exchange: int) -> None:
-        """Have a message answered whose records are in their store by now."""
+    def watch(self, line: Any) -> None:
+        """Have the messages answered in time whose records compiled code has taken off a link."""
         assert self._joint is not None
-        self._joint.answer(link, exchange)
+        self._joint.watch(line)
 
     def handle(self, context: PeerContext, message: ReplicateData) -> ReplicateResponse | None:
         """Apply the change and say what became of it; None where a RecordsTaken will."""

@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
@@ -18,10 +19,12 @@ from hypercache.net.outgoing import encode_frames
 from hypercache.replicas.peer_feed import PeerFeed
 from hypercache.replicas.remote_eviction import RemoteEviction
 from hypercache.replication.changes import Sink
-from hypercache.replication.framing import records_request
+from hypercache.replication.feed import Sent
+from hypercache.replication.framing import deletion_of, records_request
 from hypercache.replication.outbox import Alike, Change
 from hypercache.replication.runs import tell_keys
 from hypercache.replication.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
+from hypercache.replication.traces import TracedKeys
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.extension import TraceLoopError
@@ -38,6 +41,9 @@ if TYPE_CHECKING:
     from hypercache.ring import Replicas, View
     from hypercache.store import Keyspace, Store
     from hypercache.wire.extension import Trace
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 _log = Logger()
 _IS_OVERFLOWED: Final = attrgetter("feed.overflowed")
@@ -76,6 +82,7 @@ class RingReplicator(Sink):
 
     Attributes:
         ring: as given.
+        traced: the changed keys that are traced.
         met: called with the id of a member that is linked, before it is sent anything.
         meeting: called with a member's id where it must be synced: ``meeting(node_id, known)``; ``known`` where the member has
             not restarted, so that this node alone knows of it.
@@ -116,6 +123,10 @@ class RingReplicator(Sink):
         self.lost_ms = 0
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
         ring.changed.append(self._ring_changed)
+        self.traced = TracedKeys() if tracer is None else tracer.changed
+        self._teller: Any = None
+        if COMPILED:
+            self._teller = _compiled.Teller(keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, Alike, Sent)
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
@@ -151,9 +162,7 @@ class RingReplicator(Sink):
 
     def _awaits_turn(self) -> bool:
         """Say whether there is something to do though nothing has changed: a traced change has ended, or somebody missed much."""
-        if self.tracer is not None and self.tracer.changed.held:
-            return True
-        return any(map(_IS_OVERFLOWED, self._peers.values()))
+        return bool(self.traced.held) or any(map(_IS_OVERFLOWED, self._peers.values()))
 
     # Members come and go
 
@@ -287,6 +296,9 @@ class RingReplicator(Sink):
         if store.level == QUORUM:
             # `hypercache.replicas.quorum.stores` sees to those.
             return
+        whole = self._tell_compiled(store, whole)
+        if not (whole or deadlines):
+            return
         view = self.ring.view
         count = self.replicas_of(store)
         name = store.name
@@ -301,23 +313,53 @@ class RingReplicator(Sink):
         for peer in self._peers.values():
             if not peer.feed.extended:
                 peer.feed.changed(name, whole, deadlines)
-        if self.tracer is not None and self.tracer.changed.held:
-            for (traced_store, key), trace in self.tracer.changed.held.items():
-                if traced_store == name and (key in whole or key in deadlines):
-                    self._trace(store, key, trace)
+        for (traced_store, key), trace in self.traced.held.items():
+            if traced_store == name and (key in whole or key in deadlines):
+                self._trace(store, key, trace)
 
     def _changed_for(
         self, targets: Replicas, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]
     ) -> None:
         """Tell some members of changed keys: at once and all alike where that can be, else by their outboxes."""
         peers = [self._peer_of(node_id) for node_id in targets]
-        traced = self.tracer is not None and self.tracer.changed.held
-        alike = [peer for peer in peers if peer.takes_runs] if whole and store.arbiter is None and not traced else []
+        alike = [peer for peer in peers if peer.takes_runs] if whole and store.arbiter is None and not self.traced.held else []
         left = _tell_alike(alike, store, whole) if alike else whole
         for peer in peers:
             rest = left if peer in alike else whole
             if rest or deadlines:
                 peer.feed.changed(store.name, rest, deadlines)
+
+    def plan_for(self, table: Any) -> Any:
+        """Return whom compiled code tells of a table's journal (`hypercache/core/telling.pxi`); None where more is to be done.
+
+        It holds until `Changes` is poked or drained, as it is for all that ends a member's steady state.
+        """
+        store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
+        if store is None or store.level == QUORUM or self._waiting or not self._changes.is_left_to(self, store):
+            return None
+        return self._plan_of(store)
+
+    def _plan_of(self, store: Store) -> Any:
+        """Return whom compiled code tells of a store's changes; None unless all members are there, and steady."""
+        view, peers = self.ring.view, self._peers
+        everyone = view.everyone()
+        if not everyone or peers.keys() != set(everyone) or not all(peer.is_steady for peer in peers.values()):
+            return None
+        listeners = {node_id: _compiled.Listener(self._teller, peers[node_id]) for node_id in everyone}
+        count = self.replicas_of(store)
+        return _compiled.Plan(store, listeners, None if view.alike(count) else view.targets_by(count))
+
+    def _tell_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
+        """Have compiled code tell of changed keys, and of those to come where it can; return what is left."""
+        table: Any = store.table
+        if self._teller is None or type(table) is not _compiled.Table:
+            return whole
+        table.teller = self._teller
+        plan = self._plan_of(store) if whole and store.arbiter is None and not self.traced.held else None
+        if plan is None:
+            return whole
+        change = next(iter(whole.values()))
+        return dict.fromkeys(self._teller.tell_keys(plan, table, list(whole), change), change)
 
     def flushing(self, store: Store) -> None:
         """Have base peers, which know no floors, hear of each key (`Sink`)."""
@@ -348,8 +390,8 @@ class RingReplicator(Sink):
 
     def turned(self) -> None:
         """Send to whoever takes it (`Sink`)."""
-        if self.tracer is not None and self.tracer.changed.held:
-            self.tracer.changed.take()
+        if self.traced.held:
+            self.traced.take()
         now_ms = self._now_ms()
         stores = self._keyspace.stores
         retry_at_ms = 0

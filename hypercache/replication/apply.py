@@ -132,6 +132,7 @@ class Applier:
         skew_max_ms: a stamp further ahead than this is put off, in milliseconds.
 
     Attributes:
+        keyspace: as given.
         replay: runs commands on a copy of a value, ``replay(key, value, commands)``, and returns what they make of it, or None
             where they cannot run here; None where nobody can: then values come whole.
         skewed: stamps that were too far ahead.
@@ -139,7 +140,7 @@ class Applier:
     """
 
     def __init__(self, keyspace: TargetKeyspace, skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)) -> None:
-        self._keyspace = keyspace
+        self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
         self.replay: Replay | None = None
@@ -159,7 +160,7 @@ class Applier:
         """
         if message.operation == _RECORDS:
             return self._apply_run(message, now_ms) if member else RETRY_LATER
-        keyspace = self._keyspace
+        keyspace = self.keyspace
         if keyspace.aside and member and message.store in keyspace.aside:
             return RETRY_LATER
         if keyspace.now_ms != now_ms:
@@ -216,7 +217,7 @@ class Applier:
         store = self._open(name, now_ms)
         if isinstance(store, ReplicateResponse):
             return store
-        keyspace = self._keyspace
+        keyspace = self.keyspace
         # A record takes less memory than twice what tells of it.
         has_room = None if keyspace.has_much_room(store, 2 * size) else keyspace.has_room_for_copy
         return store, now_ms + self._skew_max_ms, has_room
@@ -224,11 +225,11 @@ class Applier:
     def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
         """Return a store that takes any number of writes without a look at its memory; None where it does not."""
         store = self._open(name, now_ms)
-        return None if isinstance(store, ReplicateResponse) or self._keyspace.maxmemory or store.maxmemory else store
+        return None if isinstance(store, ReplicateResponse) or self.keyspace.maxmemory or store.maxmemory else store
 
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
         """Return the store that takes records by the hundred; the answer where it does not."""
-        keyspace = self._keyspace
+        keyspace = self.keyspace
         if name in keyspace.aside:
             return RETRY_LATER
         if keyspace.now_ms != now_ms:
@@ -255,7 +256,7 @@ class Applier:
         store = self._open(message.store, now_ms)
         if isinstance(store, ReplicateResponse):
             return store
-        keyspace = self._keyspace
+        keyspace = self.keyspace
         bounded = bool(keyspace.maxmemory or store.maxmemory)
         for record in message.records[first:]:
             stamp, value = stamp_in(record), value_in(record)
@@ -328,7 +329,7 @@ class Applier:
         """Run the commands that changed a value, where what is held is what they changed; else the whole must come."""
         if self.replay is None or store.arbiter is not None:
             return RETRY_LATER
-        if (self._keyspace.maxmemory or store.maxmemory) and not self._keyspace.has_room_for_copy(store):
+        if (self.keyspace.maxmemory or store.maxmemory) and not self.keyspace.has_room_for_copy(store):
             return FULL
         taken = store.apply_commands(message.key, message.value, deadline, stamp, follows, self.replay)
         if taken:

@@ -25,6 +25,10 @@ class Sink:
     `lapsed` and `flushed` alone.
     """
 
+    def minds(self, store: Store) -> bool:
+        """Say whether it is to hear of a store's changed keys."""
+        return True
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Keys of a store were changed here.
 
@@ -63,6 +67,7 @@ class Changes:
         awaited: returns whether a sink is to have its turn though nothing may have changed; `poke` gives it one in any case.
         halfway: returns whether something is in the midst of what it changes here: of that all is told or nothing, where that can
             wait. Whoever sets it pokes when that has ended.
+        plans: what a sink that reads journals by itself has found to hold; it is emptied by `poke` and `drain`.
     """
 
     def __init__(self, keyspace: Keyspace, clock: Any) -> None:
@@ -80,6 +85,7 @@ class Changes:
         self.told_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self.awaited: Callable[[], object] = _never
         self.halfway: Callable[[], bool] = _never
+        self.plans: dict[Any, Any] = {}
 
     def add(self, sink: Sink, *, received: bool = True, lapsed: bool = False) -> None:
         """Have a sink told of every change from now on.
@@ -114,6 +120,12 @@ class Changes:
     def _start_journals(self) -> None:
         self._keyspace.start_journals(self._before_flush, received=bool(self._received_by), lapsed=bool(self._lapsed_by))
 
+    def is_left_to(self, sink: Sink, store: Store) -> bool:
+        """Say whether a sink may read a store's journal by itself: no other minds it, and all have had their turn."""
+        if self._scheduled or self._told or self._lapsed_by:
+            return False
+        return not any(each is not sink and each.minds(store) for each in self._sinks)
+
     def look(self) -> None:
         """Something may have changed: if so, tell it at the end of this turn of the reactor."""
         if self.active and not self._scheduled and (self._told or self._lapsed_by or self.awaited() or self._has_changed()):
@@ -134,6 +146,7 @@ class Changes:
         """Tell what has changed at the end of this turn of the reactor, and give each sink its turn."""
         if self.active and not self._scheduled:
             self._scheduled = True
+            self.plans.clear()
             self._clock.callLater(0, self._turn)
 
     def drain(self, *, halves: bool = True) -> None:
@@ -144,6 +157,7 @@ class Changes:
         """
         if not self.active:
             return
+        self.plans.clear()
         own = halves or not self.halfway()
         for store in list(self._keyspace.stores.values()):
             if store.floor != self._floors.get(store.name, 0):

@@ -57,7 +57,7 @@ Run = Sequence[tuple[bytes, Change]] | Alike
 """Keys that one message tells of."""
 
 
-class _Sent(msgspec.Struct, frozen=True, gc=False):
+class Sent(msgspec.Struct, frozen=True, gc=False):
     """A request that is not answered yet."""
 
     store: str
@@ -83,6 +83,8 @@ class Feed:
     Attributes:
         outbox: the keys that wait.
         framer: makes the messages.
+        window_count, window_bytes: as given.
+        window, unanswered_bytes: the requests that are not answered, by their numbers, and how long they are together.
         overflowed: more changed than the outbox holds: an extended peer must be synced; whoever sees to that sets it back.
         refused: messages that the peer answered with an error.
         setbacks: messages after which the peer may not have what they told.
@@ -108,10 +110,10 @@ class Feed:
         self.left_behind = 0
         self.holds: Callable[[str, bytes], bool] | None = None
         self.full: Callable[[str, int], None] = _nobody
-        self._window_count = window_count
-        self._window_bytes = window_bytes
-        self._window: dict[int, _Sent] = {}
-        self._unanswered_bytes = 0
+        self.window_count = window_count
+        self.window_bytes = window_bytes
+        self.window: dict[int, Sent] = {}
+        self.unanswered_bytes = 0
         # The number of the next request.
         self._next = 1
         # Whether somebody waits for answers.
@@ -134,12 +136,22 @@ class Feed:
     @property
     def is_in_sync(self) -> bool:
         """Whether everything was sent and answered."""
-        return not (self._window or self._has_changes or self.has_beside or self.retry_at_ms or self.overflowed)
+        return not (self.window or self._has_changes or self.has_beside or self.retry_at_ms or self.overflowed)
 
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to send, now or later, but what is sent already."""
         return not (self._has_changes or self._put_off or self._floors_put_off or self.has_beside)
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether nothing is to be sent but what changes from now on, and nothing is to be known of that."""
+        return self.takes_runs and self.is_idle and not (self.overflowed or self._acknowledged.held)
+
+    @property
+    def backs_off(self) -> bool:
+        """Whether the peer has put something off since all was last answered."""
+        return self._retry_delay_ms != REPLICATION_RETRY_FIRST_MS
 
     @property
     def has_untold(self) -> bool:
@@ -170,11 +182,11 @@ class Feed:
     @property
     def unanswered(self) -> int:
         """How many messages are not answered yet."""
-        return len(self._window)
+        return len(self.window)
 
     def asked(self) -> frozenset[int]:
         """Return the numbers of the messages that are not answered yet."""
-        return frozenset(self._window)
+        return frozenset(self.window)
 
     @property
     def waiting(self) -> int:
@@ -356,8 +368,8 @@ class Feed:
             One payload, or none.
         """
         frames: list[Payload] = []
-        if self.extended and self._window and (self._prompts or not self._is_open):
-            store = stores.get(next(reversed(self._window.values())).store)
+        if self.extended and self.window and (self._prompts or not self._is_open):
+            store = stores.get(next(reversed(self.window.values())).store)
             if store is not None:
                 self._next = number
                 self._send(store.name, b"", records_request(store.name, PROMPT, number), COPIED, None, frames)
@@ -382,9 +394,9 @@ class Feed:
 
     def acknowledged(self, number: int) -> None:
         """Take the peer's success at the request of that number."""
-        sent = self._window.pop(number)
-        self._unanswered_bytes -= sent.size
-        if not (self._window or self._put_off):
+        sent = self.window.pop(number)
+        self.unanswered_bytes -= sent.size
+        if not (self.window or self._put_off):
             self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
         if sent.owed is not None:
             sent.owed.answered(taken=True)
@@ -396,8 +408,8 @@ class Feed:
         if isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS:
             self.acknowledged(number)
             return
-        sent = self._window.pop(number)
-        self._unanswered_bytes -= sent.size
+        sent = self.window.pop(number)
+        self.unanswered_bytes -= sent.size
         if sent.operation == _RECORDS and not sent.run:
             # It was a prompt, and is answered.
             return
@@ -409,7 +421,7 @@ class Feed:
         self._acknowledged.forget(sent.store, sent.key)
         if sent.run and (answer is None or _is_retryable(answer)):
             for key, change in sent.run:
-                self._put_off_sent(_Sent(sent.store, key, _SET, 0, 0, change, None), now_ms)
+                self._put_off_sent(Sent(sent.store, key, _SET, 0, 0, change, None), now_ms)
         elif sent.owed is not None:
             sent.owed.answered(taken=False)
             if sent.owed in self._owed:
@@ -432,7 +444,7 @@ class Feed:
 
     @property
     def _is_open(self) -> bool:
-        return len(self._window) < self._window_count and self._unanswered_bytes < self._window_bytes
+        return len(self.window) < self.window_count and self.unanswered_bytes < self.window_bytes
 
     @property
     def _gathers(self) -> bool:
@@ -449,7 +461,7 @@ class Feed:
         else:
             self._copy.wanted = True
 
-    def _put_off_sent(self, sent: _Sent, now_ms: int) -> None:
+    def _put_off_sent(self, sent: Sent, now_ms: int) -> None:
         if not self.retry_at_ms:
             self._retry_at_ms = now_ms + self._retry_delay_ms
             self._retry_delay_ms = min(2 * self._retry_delay_ms, REPLICATION_RETRY_MAX_MS)
@@ -537,10 +549,10 @@ class Feed:
     ) -> None:
         operation, stamp, payload = framed
         # One that is as long as the window leaves room for others beside it.
-        size = min(len(payload), self._window_bytes // 2)
-        self._window[self._next] = _Sent(store, key, operation, size, stamp, change, owed, run)
+        size = min(len(payload), self.window_bytes // 2)
+        self.window[self._next] = Sent(store, key, operation, size, stamp, change, owed, run)
         self._next += 1
-        self._unanswered_bytes += size
+        self.unanswered_bytes += size
         if owed is not None:
             owed.sent(len(payload))
         frames.append(payload)

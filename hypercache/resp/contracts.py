@@ -27,8 +27,11 @@ class StoreLog(Protocol):
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
         """Return the error line where a command on data may not go through this log, else None."""
 
-    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None]) -> None:
-        """Apply writes in their order, with nothing in between. ``done`` gets a reply for each, or one error line."""
+    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
+        """Apply writes in their order, with nothing in between. ``done`` gets a reply for each, or one error line.
+
+        They are those of ``runs`` connections.
+        """
 
     def read(self, done: Callable[[str | None], None]) -> None:
         """Call ``done`` when reads of the store are linearizable: with None, or the error line that answers them."""

@@ -124,6 +124,10 @@ class View:
 
     # Whole tables
 
+    def targets_by(self, count: int) -> Sequence[Replicas] | _JointRows:
+        """Return `targets` of each slot."""
+        return self._targets.get(count) or self._target_rows(count)
+
     def has(self, count: int) -> int:
         """Return the slots of which this node has a copy by the table in force (`slots_in`); ``count`` as of `primaries_by`."""
         found = self._has.get(count)

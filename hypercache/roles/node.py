@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -88,7 +89,7 @@ class NodeService(Role):
         self.process = ProcessFigures(self.keyspace, self.clients)
         server = self._make_server(policies)
         server.aside.came_back = self.replication.changes.poke
-        self.replication.changes.halfway = lambda: server.aside.away
+        self.replication.changes.halfway = partial(getattr, server.aside, "away")
         self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
 

@@ -7,10 +7,12 @@ import gc
 import os
 import time
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger, LogLevel
 
+from hypercache.core import COMPILED
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
 
 if TYPE_CHECKING:
@@ -60,7 +62,12 @@ def make_time_steady(reactor: Any) -> None:
     read = time.clock_gettime
     # What is scheduled already was so by the wall clock; from now on it goes on at the same pace.
     offset = reactor.seconds() - read(clock)
-    reactor.seconds = lambda: offset + read(clock)
+    if COMPILED:
+        from hypercache.core._compiled import seconds_by
+
+        reactor.seconds = partial(seconds_by, clock, offset)
+    else:
+        reactor.seconds = lambda: offset + read(clock)
 
 
 def stop_once(reactor: Any) -> None:

@@ -1,6 +1,7 @@
 """Commands of many connections that one node is sent in one message (`hypercache/core/forwarding.pxi` gathers them).
 
-Replies without an error never get here. What is no plain reply is seen to one by one, as `hypercache.routing.forwarding` does it.
+Short bundles over a link that is known, and replies without an error, never get here.
+What is no plain reply is seen to one by one, as `hypercache.routing.forwarding` does it.
 """
 
 from __future__ import annotations
@@ -44,23 +45,20 @@ class Bundles:
         if COMPILED:
             from hypercache.core._compiled import Post
 
-            self.post = Post(self._send, reads)
+            self.post = Post(self, forwarding, timeout, reads)
 
-    def _send(self, bundle: Any) -> None:
+    def send(self, bundle: Any) -> None:
+        """Send a bundle, or else its commands one by one."""
         forwarding, count, size = self._forwarding, bundle.count, bundle.size
-        deadline = self._clock.seconds() + self._timeout
+        bundle.deadline = self._clock.seconds() + self._timeout
         link = forwarding.way_to(bundle.node)
-
-        def answered(number: int, answer: Message | RequestError) -> None:
-            forwarding.count(-count, -size)
-            self._take(bundle, answer, deadline)
-
         if link is not None and not forwarding.is_full(count, size):
+            self._remember(bundle.node, link.line)
+            is_kept = bundle.writes and forwarding.keeps(bundle.session, count, size)
             try:
-                if bundle.writes and forwarding.keeps(bundle.session, count, size):
-                    link.kept.ask(Command(bundle.resp, 0, bundle.store, bundle.commands), answered, timeout=self._timeout)
-                else:
-                    link.ask_bundle(bundle, answered, timeout=self._timeout)
+                (link.kept if is_kept else link).ask(
+                    Command(bundle.resp, 0, bundle.store, bundle.commands), bundle, timeout=self._timeout
+                )
             except (MessageTooLargeError, BusyError, LinkLostError):
                 pass
             else:
@@ -68,23 +66,27 @@ class Bundles:
                 forwarding.sent += count
                 return
         for forwarded_batch in bundle.untaken():
-            forwarding.send(bundle.node, forwarded_batch.session, _pieces(forwarded_batch, deadline))
+            forwarding.send(bundle.node, forwarded_batch.session, _pieces(forwarded_batch, bundle.deadline))
 
-    def _take(self, bundle: Any, answer: Message | RequestError, deadline: float) -> None:
+    def _remember(self, node: int, line: Any) -> None:
+        """Have the next bundles for a node go over a line; those of links that have ended are let go."""
+        if self.post.lines.get(node) is not line:
+            self.post.lines = {each: known for each, known in self.post.lines.items() if known and known.is_usable} | {node: line}
+
+    def take_failure(self, bundle: Any, answer: Message | RequestError) -> None:
+        """Take what came in the place of a bundle's replies."""
+        for forwarded_batch in bundle.untaken():
+            self._forwarding.take(bundle.node, forwarded_batch.session, _pieces(forwarded_batch, bundle.deadline), answer)
+
+    def take_left(self, bundle: Any, left: list[tuple[Any, bytes | None]], *, sound: bool) -> None:
+        """Look at the forwarded batches whose replies are not plain. ``sound`` says whether the answer had replies, and no more."""
         forwarding, node = self._forwarding, bundle.node
-        if not isinstance(answer, CommandReply):
-            for forwarded_batch in bundle.untaken():
-                forwarding.take(node, forwarded_batch.session, _pieces(forwarded_batch, deadline), answer)
-            return
-        forwarding.delivered(node, bundle.session, bundle.written)
-        left, sound = bundle.take(answer.replies)
         if not sound:
             _log.error("node {node} answered commands with what are no replies, or too many", node=node)
-        forwarding.answered += bundle.count
         for forwarded_batch, replies in left:
             if not forwarded_batch.joins:
                 forwarding.answered -= forwarded_batch.count
-            pieces = _pieces(forwarded_batch, deadline)
+            pieces = _pieces(forwarded_batch, bundle.deadline)
             if replies is None:
                 refuse(pieces, "ERR internal error, see the node's log")
             elif replies:

@@ -38,7 +38,7 @@ from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import TraceLoopError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from hypercache.net.link import PeerLink
     from hypercache.net.tracing import Tracer
@@ -125,6 +125,8 @@ class Forwarding:
 
     Attributes:
         sent, answered, retried, unknown: counters, of commands.
+        waiting, waiting_bytes: how many commands are under way, and how long they are.
+        troubles: the nodes of which `way_to` and `delivered` must hear each time.
     """
 
     def __init__(
@@ -141,6 +143,7 @@ class Forwarding:
         self._timeout = timeout
         self._tracer = tracer
         self._has_copies = has_copies
+        self.troubles: Mapping[int, object] = {}
         self.waiting = 0
         self.waiting_bytes = 0
         # Of that, what messages have that are longer than several commands together may be.

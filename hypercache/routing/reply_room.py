@@ -28,7 +28,7 @@ class ReplyRoom:
         self._held: dict[PeerLink, deque[Callable[[], None]]] = {}
         # What was replied in this turn of the reactor, which no link has taken yet.
         self._turn_bytes = 0
-        self._scheduled = False
+        self.is_in_use = False  # whether there is any of both, and so a next turn
 
     def has(self, link: PeerLink | None) -> bool:
         """Say whether commands that came over a link may run now."""
@@ -48,13 +48,13 @@ class ReplyRoom:
         return link.outgoing.writable and self._turn_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
 
     def _poll(self, seconds: float) -> None:
-        if not self._scheduled:
-            self._scheduled = True
+        if not self.is_in_use:
+            self.is_in_use = True
             self._clock.callLater(seconds, self._turn)
 
     def _turn(self) -> None:
         """A new turn: see who has room."""
-        self._scheduled = False
+        self.is_in_use = False
         self._turn_bytes = 0
         for link, held in list(self._held.items()):
             while held and link.connected_now and self._takes(link):

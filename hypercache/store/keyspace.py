@@ -306,7 +306,7 @@ class Keyspace:
         self.now_ms = now_ms
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
         if self._filling is None:
-            for store in self.kept():
+            for store in self.kept() if self.aside else self.stores.values():
                 store.table.advance(now_ms)
 
     @property

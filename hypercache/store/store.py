@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import compress
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from xxhash import xxh3_128_intdigest
@@ -81,18 +82,16 @@ class Pattern(Protocol):
     matches: Callable[[bytes], object]
 
 
-class Condition:
+class Condition(property):
     """An attribute of a store on which it depends whether commands may go straight to its table (`Table.direct`)."""
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self._name = f"_{name}"
+        def change(store: Any, value: Any) -> None:
+            setattr(store, f"_{name}", value)
+            store.judge()
 
-    def __get__(self, store: Any, owner: type | None = None) -> Any:
-        return self if store is None else getattr(store, self._name)
-
-    def __set__(self, store: Any, value: Any) -> None:
-        setattr(store, self._name, value)
-        store.judge()
+        # It is read without a step in Python.
+        super().__init__(attrgetter(f"_{name}"), change)
 
 
 class Store(Parted):
@@ -208,6 +207,11 @@ class Store(Parted):
         table.direct = plain and self._expires_alone and self._guard is None and self._pressure is None
         table.guarded = plain and self._guard is not None
         table.logged = self._log is not None
+
+    @property
+    def is_bare(self) -> bool:
+        """Whether to set a string is nothing but a write to the table, of which nobody is to hear but by `dirty`."""
+        return not self._ttl_ms and self._arbiter is None and self._events is None and self.table.lapsed is None
 
     @property
     def expires_alone(self) -> bool:

@@ -8,7 +8,7 @@ from tests.plugins.conftest import ROOT
 
 PAGES = sorted((ROOT / "docs").glob("*.md"))
 PLACE = re.compile(r"`(hypercache/[\w/]+(?:\.\w+)?)`(?: `([\w.]+)`)?")
-DEFINED = r"\b(?:def|class|cdef [^\n(]*?)\s+{name}\b"
+DEFINED = r"\b(?:def|class|cp?def[^\n(]*?)\s+{name}\b"
 
 
 def is_defined(name: str, text: str) -> bool:

@@ -141,8 +141,29 @@ def messages() -> Callable[[bytes], None]:
     return run
 
 
+def links() -> Callable[[bytes], None]:
+    """Have a member's link take frames with sound checksums; each has its type and its length in two bytes before it."""
+    from hypercache.wire.header import frame
+    from tests.consensus.test_links_taken import Member
+    from tests.net.test_taking import Served
+    from tests.replicas.test_taken_records import Replica
+
+    def run(data: bytes) -> None:
+        frames, at = b"", 2
+        while at + 2 < len(data):
+            frames += frame(2, data[at], data[at + 2 : at + 2 + data[at + 1]])
+            at += 2 + data[at + 1]
+        if frames:
+            ends: tuple[Any, ...] = (Member, Replica, Served)
+            link = ends[data[0] % 3]().link
+            for piece in (frames[: data[1]], frames[data[1] :]):
+                link.dataReceived(piece)
+
+    return run
+
+
 TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {
-    each.__name__: each for each in (requests, pipelines, tables, messages)
+    each.__name__: each for each in (requests, pipelines, tables, messages, links)
 }
 
 

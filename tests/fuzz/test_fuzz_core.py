@@ -14,16 +14,20 @@ from pathlib import Path
 import pytest
 
 from hypercache.core import COMPILED, REASON
-from hypercache.wire import SCHEMA
+from hypercache.wire import SCHEMA, Extension
+from hypercache.wire.extension import encode_extended
 from tests.conftest import program
+from tests.consensus.test_links_taken import APPEND
+from tests.net.test_taking import command
 from tests.plugins.conftest import ROOT
+from tests.replicas.test_taken_records import record, run
 from tests.resp import exchange
 from tests.resp.data_commands import COMMANDS
 from tests.resp.test_engines_alike import FAULTS, ODD
 
 SECONDS = 20
 LONG_SECONDS = 300
-INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500}
+INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600}
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
 """For one input: more than a busy machine needs."""
@@ -52,11 +56,14 @@ def seeds(target: str) -> list[bytes]:
         ]
     if target == "messages":
         return [bytes([cls.TYPE]) + head + bytes(60) for cls in SCHEMA for head in (b"", b"\1")]
+    if target == "links":
+        frames = [encode_extended(APPEND, Extension(1)), run(2, record(b"a", 1)), command(3, "SET", "a", 1)]
+        return [bytes([end, 20]) + 2 * (bytes([each[5], len(each) - 14]) + each[14:]) for end, each in enumerate(frames)]
     rng = random.Random(1)
     return [rng.randbytes(size) for size in (10, 100, INPUT_MAX_BYTES[target]) for _ in range(10)]
 
 
-@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages"])
+@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages", "links"])
 def test_no_bytes_bring_the_core_to_do_wrong(
     target: str, fuzzed: Path, tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> None:

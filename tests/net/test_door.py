@@ -193,7 +193,7 @@ def test_a_turn_lasts_as_long_as_it_may(served: Served) -> None:
 
 
 def test_a_turn_is_short_where_something_was_put_off_to_its_end(served: Served) -> None:
-    client = ask_for_ever(served, b"", lambda: setattr(served.door, "awaited", True))
+    client = ask_for_ever(served, b"", lambda: served.door.end_within(0))
     served.door.serve(60)
     assert counted(client) == 1
 

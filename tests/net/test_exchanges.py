@@ -170,7 +170,7 @@ def test_until_the_earliest_deadline_nothing_is_looked_through() -> None:
             return super().items()
 
     exchanges, told = numbered(), Told()
-    exchanges._numbered = Counted()
+    exchanges.numbered = Counted()
     for number in range(1, 1001):
         exchanges.expect(number, BEAT, told, 5.0 + number / 1000)
     for tick in range(50):
@@ -324,10 +324,10 @@ def test_a_sink_that_fails_takes_nothing_from_the_others(failures: list[Any]) ->
 def test_numbers_go_round_behind_the_last_and_are_never_0() -> None:
     numbers = Numbers()
     assert [numbers.take(1), numbers.take(10), numbers.take(1)] == [1, 2, 12]
-    numbers._next = NUMBER_MAX - 1
+    numbers.next = NUMBER_MAX - 1
     assert numbers.take(2) == NUMBER_MAX - 1
     assert numbers.take(1) == 1
-    numbers._next = NUMBER_MAX
+    numbers.next = NUMBER_MAX
     assert numbers.take(2) == 1
     assert numbers.take(1) == 3
 

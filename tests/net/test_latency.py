@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.net.latency import BOUNDS_SECONDS, PERCENTILES, Latency
+from hypercache.net.latency import BOUNDS_SECONDS, PERCENTILES, Latency, PlainDurations
 
 durations = st.floats(0, 200) | st.floats(0, 1e-3) | st.sampled_from(BOUNDS_SECONDS)
 runs = st.lists(st.tuples(durations, st.integers(1, 50)), min_size=1, max_size=100)
@@ -99,3 +99,11 @@ def test_a_clock_that_is_set_back_does_not_spoil_the_figures(count: int) -> None
     latency = recorded([(1.0, 1), (-3600.0, count), (1.0, 1)])
     assert (latency.count, latency.total_seconds, latency.slowest_seconds) == (2 + count, 2.0, 1.0)
     assert latency.average_seconds == (0.5 * 0.5**count + 1.0) / 2
+
+
+@given(st.lists(st.tuples(durations | st.just(-1.0), st.integers(1, 50) | st.just(1 << 40)), max_size=50))
+def test_compiled_code_keeps_what_python_does(each: list[tuple[float, int]]) -> None:
+    latency, plain = recorded(each), PlainDurations()
+    for seconds, count in each:
+        plain.record(seconds, count)
+    assert [getattr(latency, name) for name in plain.__slots__] == [getattr(plain, name) for name in plain.__slots__]

@@ -12,7 +12,7 @@ from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import LARGE_REPLY_BYTES
 from hypercache.net import taking
 from hypercache.resp.replies import OK, bulk
-from hypercache.wire import Extension, More, events
+from hypercache.wire import Capability, Extension, More, events
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import Trace, encode_extended
 from hypercache.wire.messages import Command, CommandReply, GenericError, Heartbeat, KeepAlive, ReplicateData
@@ -199,3 +199,31 @@ def test_a_command_that_fails_is_answered_with_an_error(kind: str, monkeypatch: 
     assert (number, type(answer)) == (2, GenericError)
     monkeypatch.undo()
     assert served.read(command(3, "GET", "a")) == [(3, CommandReply(bulk(b"1")))]
+
+
+def test_each_message_is_for_the_store_and_the_protocol_that_it_names_as_they_are_then(kind: str) -> None:
+    served = Served()
+    newer = encode_extended(Command(3, 0, "default", request("GET", "b")), Extension(4))
+    found = served.read(command(1, "SET", "a", "1") + command(2, "GET", "a", store="db1") + command(3, "GET", "a") + newer)
+    assert [answer.replies for _, answer in found] == [OK, b"$-1\r\n", bulk(b"1"), b"_\r\n"]
+    served.read(command(5, "SET", "a", "old", store="db1"))
+    del served.node.keyspace.stores["db1"]
+    assert served.read(command(6, "GET", "a", store="db1")) == [(6, CommandReply(b"$-1\r\n"))]
+
+
+def test_what_is_left_of_a_message_is_no_part_of_the_next(kind: str) -> None:
+    served = Served()
+    unfinished = encode_extended(Command(2, 0, "default", request("SET", "a", "1")[:-5]), Extension(1))
+    assert served.read(unfinished + command(2, "GET", "a"))[1] == (2, CommandReply(b"$-1\r\n"))
+
+
+def test_no_answer_is_longer_than_the_peer_takes(kind: str) -> None:
+    served = Served()
+    served.link, served.wire = linked(served.factory)
+    served.link.establish(Capability.STAMPS, None, 8000)
+    served.link.member = True
+    served.node.store.put(b"a", bytes(9000))
+    served.read(command(1, "GET", "a"))
+    served.link.dataReceived(command(2, "GET", "a"))
+    served.net.clock.advance(0.01)
+    assert 0 < max(map(len, served.wire.writes)) < 8000

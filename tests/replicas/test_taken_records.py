@@ -145,3 +145,19 @@ def test_an_answer_reaches_who_asked(replica: Replica) -> None:
     taken = RecordsTaken(struct.pack(">3I", 5, 9, 11))
     replica.read(encode_extended(taken, Extension()) + encode_extended(bad, Extension(6, True)))
     assert heard == [(5, good), (9, good), (6, bad)]
+
+
+@pytest.mark.parametrize("change", ["aside", "arbiter", "bound", "node's bound", "replaced"])
+def test_a_store_takes_records_on_the_terms_of_their_moment(replica: Replica, change: str) -> None:
+    assert replica.read(run(1, record(b"a", 1))) == {1: TOGETHER}
+    if change == "aside":
+        replica.keyspace.aside["default"] = replica.store
+    elif change == "arbiter":
+        replica.store.arbiter = object()
+    elif change == "replaced":
+        del replica.keyspace.stores["default"]
+    else:
+        (replica.store if change == "bound" else replica.keyspace).maxmemory = 1
+    answer: Any = replica.read(run(2, record(b"b", 2)))[2]
+    assert answer == TOGETHER if change == "replaced" else answer.status == Status.RETRY_LATER
+    assert replica.store.peek(b"b") is None

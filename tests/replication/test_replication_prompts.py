@@ -108,7 +108,7 @@ def test_an_answer_waits_for_others_where_it_is_good_news_that_nobody_asked_for(
     def apply(*_: Any, **__: Any) -> ReplicateResponse:
         return answer
 
-    applier: Any = SimpleNamespace(apply=apply)
+    applier: Any = SimpleNamespace(apply=apply, keyspace=None)
     link = SimpleNamespace(outgoing=SimpleNamespace(patient=0), member=True)
     context: Any = SimpleNamespace(extension=extension, stream=stream, link=link, now_ms=0)
     assert ReplicateHandler(applier).handle(context, ReplicateData(Operation.RECORDS, 0, "default", b"", value)) is answer

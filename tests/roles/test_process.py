@@ -14,6 +14,7 @@ import pytest
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import LogLevel, capturedLogs
 
+from hypercache.roles import process
 from hypercache.roles.process import garbage_left, make_time_steady, stop_once
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
     reactor: EPollReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clocks = {"wall": 1_800_000_000.0, "boot": 50.0}
+    monkeypatch.setattr(process, "COMPILED", False)
     monkeypatch.setattr(time, "time", lambda: clocks["wall"])
     monkeypatch.setattr(time, "clock_gettime", lambda clock: clocks["boot"])
     monkeypatch.setattr(reactor, "seconds", time.time)
@@ -48,6 +50,14 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
     clocks["boot"] += 1
     reactor.runUntilCurrent()
     assert fired == ["a second", "scheduled before"]
+
+
+def test_the_steady_time_goes_on_from_the_reactor_s_by_the_time_since_the_boot(reactor: EPollReactor) -> None:
+    reactor.seconds = lambda: 1000.0  # type: ignore[method-assign]
+    before = time.clock_gettime(time.CLOCK_BOOTTIME)
+    make_time_steady(reactor)
+    first, second = reactor.seconds(), reactor.seconds()
+    assert 1000.0 < first <= second <= 1000.0 + time.clock_gettime(time.CLOCK_BOOTTIME) - before
 
 
 def test_another_signal_while_it_stops_is_no_error(reactor: EPollReactor) -> None:

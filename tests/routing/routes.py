@@ -17,7 +17,6 @@ from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace
-from hypercache.wire.messages import Command
 from tests.resp.exchange import NOW_MS, NoClients, request
 
 if TYPE_CHECKING:
@@ -67,6 +66,7 @@ class Wire:
         self.answered = 0
         # Nothing is replicated here, so nothing need be kept.
         self.kept = self
+        self.line = None
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
         """Send a request, as `hypercache.net.link.PeerLink.ask` does."""
@@ -75,10 +75,6 @@ class Wire:
         parts = 1 + len(getattr(message, "commands", b"")) // FORWARD_BATCH_BYTES
         self._net.clock.callLater(parts * LATENCY_SECONDS, self._arrive, message, sink, timeout)
         return 0
-
-    def ask_bundle(self, bundle: Any, sink: Callable[[int, Any], None], *, timeout: float) -> None:
-        """Send commands, as `hypercache.net.link.PeerLink.ask_bundle` does."""
-        self.ask(Command(bundle.resp, 0, bundle.store, bundle.commands), sink, timeout=timeout)
 
     def _arrive(self, message: Message, sink: Callable[[int, Any], None], timeout: float) -> None:
         if self.fault == "lost":

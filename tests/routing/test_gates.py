@@ -42,13 +42,15 @@ class Log:
     def __init__(self, store: Any) -> None:
         store.log = self
         self.writes: list[tuple[list[list[bytes]], Any]] = []
+        self.runs: list[int] = []
         self.reads: list[Any] = []
 
     def refuses(self, entry: Any, request: list[bytes]) -> str | None:
         return "ERR refused" if entry.name == "append" else None
 
-    def write(self, resp: int, requests: list[list[bytes]], done: Any) -> None:
+    def write(self, resp: int, requests: list[list[bytes]], done: Any, runs: int = 1) -> None:
         self.writes.append((requests, done))
+        self.runs.append(runs)
 
     def read(self, done: Any) -> None:
         self.reads.append(done)
@@ -178,6 +180,60 @@ def test_a_log_takes_all_writes_of_a_read_at_once_and_none_runs_here(doorway: Do
     done([error("ERR so"), *[integer(1)] * 299])
     assert caller.received() == error("ERR so") + integer(1) * 299
     assert (doorway.node.server.table.commands["incr"].failures, caller.handed_back) == (1, 0)
+
+
+@pytest.mark.parametrize("outcome", ["replies", "error"])
+def test_a_log_takes_the_writes_of_a_round_together_and_each_client_gets_its_own_replies(doorway: Doorway, outcome: str) -> None:
+    log, callers = Log(doorway.node.store), [doorway.call() for _ in range(3)]
+    for count, caller in enumerate(callers, 1):
+        caller.send(request("INCR", count) * count)
+    doorway.turn()
+    ((requests, done),) = log.writes
+    assert log.runs == [3]
+    done([bulk(key) for _, key in requests] if outcome == "replies" else "UNKNOWN so")
+    expected = [(bulk(b"%d" % count) if outcome == "replies" else error("UNKNOWN so")) * count for count in (1, 2, 3)]
+    assert [caller.received() for caller in callers] == expected
+
+
+@pytest.mark.parametrize("difference", ["store", "protocol", "size"])
+def test_writes_that_differ_in_more_than_their_clients_stay_apart(doorway: Doorway, difference: str) -> None:
+    logs, callers = [Log(doorway.node.keyspace.by_index(index)) for index in (0, 1)], [doorway.call() for _ in range(3)]
+    if difference != "size":
+        callers[1].send(request("SELECT", 1) if difference == "store" else request("HELLO", 3))
+        doorway.turn()
+    for caller in callers:
+        caller.send(request("SET", "a", bytes(25_000 if difference == "size" else 1)))
+    doorway.turn()
+    assert sum(logs[0].runs + logs[1].runs) == 3 > max(logs[0].runs)
+    assert logs[1].runs == ([1] if difference == "store" else [])
+
+
+def test_a_client_that_goes_on_while_others_are_handed_in_is_handed_in_too(doorway: Doorway) -> None:
+    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+    for key in ("a", "behind a"):
+        first.send(request("SET", key, 1))
+        doorway.turn()
+    write, (_, refuse) = log.write, log.writes.pop()
+
+    def overloaded(*given: Any) -> None:
+        log.write = write  # type: ignore[method-assign]
+        refuse("BUSY so")
+        write(*given)
+
+    log.write = overloaded  # type: ignore[method-assign, assignment]
+    second.send(request("SET", "b", 1))
+    doorway.turn()
+    assert [requests[0][1] for requests, _ in log.writes] == [b"b", b"behind a"]
+
+
+def test_a_log_that_has_admitted_a_set_is_asked_again_in_the_next_round(doorway: Doorway) -> None:
+    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+    first.send(request("SET", "a", 1))
+    doorway.turn()
+    log.refuses = lambda *_: "ERR no more"  # type: ignore[method-assign]
+    second.send(request("SET", "b", 1))
+    doorway.turn()
+    assert (len(log.writes), second.received()) == (1, error("ERR no more"))
 
 
 def test_what_a_log_refuses_is_refused_in_its_place(doorway: Doorway) -> None:

@@ -6,6 +6,7 @@ import random
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.limits import RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands, timed
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.store import Store
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
 _REFUSED: Final = error("ERR this command does not run on a store of level raft")
@@ -107,23 +111,25 @@ class Applier:
         self._answer_bytes = 0
 
     def run(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
-        """Run commands of one connection; return a reply to each."""
+        """Run the commands of a unit; return a reply to each."""
         session = self._session
         session.store = store
         session.resp = resp
-        put = store.put
-        lapsed = store.lapsed
+        is_bare = COMPILED and store.is_bare and type(store.table) is _compiled.Table
         replies: list[bytes] = []
-        for request in requests:
-            if len(request) == 3 and request[0] in (b"SET", b"set"):
-                put(request[1], request[2])
-                if lapsed is not None:
-                    lapsed[request[1]] = 0
-                replies.append(OK)
-            else:
+        while len(replies) < len(requests):
+            request = requests[len(replies)]
+            if len(request) != 3 or request[0] not in (b"SET", b"set"):
                 reply = self._run_one(request) if self._answer_bytes <= RAFT_ANSWER_MAX_BYTES else _ANSWER_FULL
                 self._answer_bytes += len(reply)
                 replies.append(reply)
+            elif is_bare and (count := _compiled.run_plain_sets(store.table, requests, len(replies)) - len(replies)):
+                replies += [OK] * count
+            else:
+                store.put(request[1], request[2])
+                if store.lapsed is not None:
+                    store.lapsed[request[1]] = 0
+                replies.append(OK)
         return replies
 
     def _run_one(self, request: list[bytes]) -> bytes:

@@ -1,7 +1,7 @@
 """What an entry of the stores of level raft holds: the commands of clients, and what they were answered.
 
-A batch is a msgpack array of units, a unit ``[store, protocol, [[name, argument …] …]]``: commands of one connection that are
-applied directly after each other. An answer has an array of replies a unit, or how many there are where all of them are OK.
+A batch is a msgpack array of units, a unit ``[store, protocol, [[name, argument …] …]]``: commands that are applied directly after
+each other, of one connection or several. An answer has an array of replies a unit, or how many there are where all of them are OK.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ class Gateway:
         self._call: Any = None
         self._units: list[bytes] = []
         self._writers: list[_Writer] = []
-        self._size = 0
+        self._size = self._runs = 0
         # How many runs of commands are in the log and not answered; the end of the time for which others wait for more.
         self._under_way = 0
         self._held: Any = None
@@ -95,12 +95,15 @@ class Gateway:
         self._evicting: set[int] = set()
         stores.open(lambda number: _StoreLog(self, number))
 
-    def write(self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None]) -> None:
-        """Apply commands in this order, with nothing in between. ``done`` later gets a reply for each, or one error line."""
+    def write(
+        self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
+    ) -> None:
+        """Apply commands in this order, with nothing in between (`hypercache.resp.contracts.StoreLog.write`)."""
         unit = encode_unit(store, resp, requests)
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
         self._units.append(unit)
+        self._runs += runs
         self._writers.append((len(requests), done))
         self._counts[store] = self._counts.get(store, 0) + len(requests)
         self._size += len(unit)
@@ -128,7 +131,7 @@ class Gateway:
     @property
     def _suffices(self) -> bool:
         """Whether what waits is worth a proposal, given what is under way."""
-        return 2 * len(self._units) >= self._under_way or self._size >= RAFT_GATHER_BYTES
+        return 2 * self._runs >= self._under_way or self._size >= RAFT_GATHER_BYTES
 
     def _let_go(self) -> None:
         self._held = None
@@ -139,16 +142,14 @@ class Gateway:
         units, self._units = self._units, []
         writers, self._writers = self._writers, []
         counts, self._counts = self._counts, {}
-        self._size = 0
-        self._under_way += len(units)
+        runs, self._runs, self._size = self._runs, 0, 0
+        self._under_way += runs
         if self._held is not None:
             self._held.cancel()
             self._held = None
         evicted = self._evictions(counts)
         answer = self._log.propose(batch_entry([*evicted.values(), *units]))
-        answer.addBoth(self._returned, len(units), evicted)
-        writers = [_NOBODY] * len(evicted) + writers
-        answer.addCallbacks(_answer, _refuse_writes, callbackArgs=(writers,), errbackArgs=(writers,))
+        answer.addBoth(self._returned, runs, evicted, [_NOBODY] * len(evicted) + writers)
 
     def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
         """Return by store what has to go before so many commands run."""
@@ -162,13 +163,16 @@ class Gateway:
         self._evicting.update(evicted)
         return evicted
 
-    def _returned(self, answer: Any, count: int, evicted: Collection[int]) -> Any:
+    def _returned(self, answer: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
         self._under_way -= count
         self._evicting.difference_update(evicted)
         if self._held is not None and self._suffices:
             # Not at once: who gets an answer now is likely to send the next write.
             self._held.reset(RAFT_GATHER_AGAIN_SECONDS)
-        return answer
+        if isinstance(answer, bytes):
+            _answer(answer, writers)
+        else:
+            _tell(refusal_line(answer, UNKNOWN), [done for _, done in writers])
 
 
 class _StoreLog:
@@ -197,8 +201,8 @@ class _StoreLog:
             return f"ERR '{entry.name}' runs on a store of level raft when all nodes of the cluster have this version"
         return None
 
-    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None]) -> None:
-        self._gateway.write(self._number, resp, requests, done)
+    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
+        self._gateway.write(self._number, resp, requests, done, runs)
 
 
 def _answer(answer: bytes, writers: list[_Writer]) -> None:
@@ -215,10 +219,6 @@ def _answer(answer: bytes, writers: list[_Writer]) -> None:
             done(unit)
         except Exception:  # noqa: BLE001 - one connection's bug must not leave the others without replies
             _log.failure("cannot reply to a client")
-
-
-def _refuse_writes(failure: Failure, writers: list[_Writer]) -> None:
-    _tell(refusal_line(failure, UNKNOWN), [done for _, done in writers])
 
 
 def _let_read(_: None, readers: list[Callable[[str | None], None]]) -> None:

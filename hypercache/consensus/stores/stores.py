@@ -55,7 +55,7 @@ class RefusingLog:
         """Refuse."""
         return self._line
 
-    def write(self, resp: int, requests: Any, done: Any) -> None:
+    def write(self, resp: int, requests: Any, done: Any, runs: int = 1) -> None:
         """Never called: all was refused."""
         raise AssertionError("a write was refused before")
 

@@ -303,6 +303,10 @@ class QuorumStores(Sink):
 
     # What changes here
 
+    def minds(self, store: Store) -> bool:
+        """Say whether a store is one of these (`Sink`)."""
+        return store.level == QUORUM
+
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Have the replicas told (`Sink`)."""
         part = self.of(store)

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hypercache.consensus.stores import applier
 from hypercache.consensus.stores.batches import batch_entry, decode_answer, encode_unit
 from hypercache.consensus.stores.machine import ClusterMachine
 from hypercache.consensus.stores.pieces import END, frame, frames
@@ -67,6 +68,28 @@ class Replicas:
 
     def digests(self) -> set[int]:
         return {machine.stores.digest() for machine in self.machines}
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 5000])
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_runs_of_sets_do_what_each_does_by_itself(monkeypatch: pytest.MonkeyPatch, ttl_ms: int, is_tracked: bool) -> None:
+    rng = random.Random(1)
+    others = [
+        ("rpush", "k1", 1),
+        ("set", "k2", 1, "px", 900),
+        ("Set", "k3", 1),
+        ("set", "k4", bytes(300_000)),
+        ("incr", "k5"),
+        ("set",),
+    ]
+    commands = [rng.choice(others) if rng.random() < 0.05 else ("SET", f"k{rng.randrange(9)}", at) for at in range(500)]
+    found = []
+    for compiled in (applier.COMPILED, False):
+        monkeypatch.setattr(applier, "COMPILED", compiled)
+        replicas = Replicas(1, ttl_ms=ttl_ms)
+        replicas.store().lapsed = {} if is_tracked else None
+        found.append((replicas.run(*commands), replicas.digests(), replicas.store().lapsed, replicas.store().used_bytes()))
+    assert found[0] == found[1]
 
 
 def test_every_member_has_the_same_records_and_answers_the_same() -> None:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 def trace_node(node: Node) -> RecordingTracer:
     """Have a node trace: what it sends, and what it is sent."""
     tracer = RecordingTracer(node_id=node.identity.node_id, seed=node.number)
-    node.replicator.tracer = tracer
+    node.replicator.tracer, tracer.changed = tracer, node.replicator.traced
     # Who is about to join replicates already; who founds a cluster, from its first member on.
     tracer.replicates = node.store().dirty is not None
     node.peers.tracer = tracer

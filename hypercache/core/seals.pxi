@@ -1,0 +1,69 @@
+# Seals made and verified where frames lie; `hypercache.wire.seals` has the same in Python, the keys, and all that goes wrong.
+
+cdef enum:
+    SEAL = 0x0A
+    SIGNATURE_BYTES = 16
+    # Flags, how much it covers, the signature.
+    SEAL_PAYLOAD_BYTES = 5 + SIGNATURE_BYTES
+    SEAL_BYTES = FRAME_HEAD_BYTES + SEAL_PAYLOAD_BYTES
+    SIGNATURE_AT = SEAL_BYTES - SIGNATURE_BYTES
+
+
+cdef bytes nonce_of(uint64_t sequence):
+    cdef uint8_t[12] nonce
+    hc_put32(nonce, 0)
+    hc_put64(nonce + 4, sequence)
+    return PyBytes_FromStringAndSize(<char*>nonce, sizeof(nonce))
+
+
+cdef void write_seal(uint8_t* at, uint32_t covered, const char* signature) noexcept:
+    hc_put32(at, MAGIC)
+    at[4], at[5], at[FRAME_HEAD_BYTES] = EXTENDED, SEAL, 0
+    hc_put32(at + 6, SEAL_PAYLOAD_BYTES)
+    hc_put32(at + FRAME_HEAD_BYTES + 1, covered)
+    memcpy(at + SIGNATURE_AT, signature, SIGNATURE_BYTES)
+    hc_put32(at + 10, hc_crc32(at + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
+
+
+cdef bint put_seal(sealer, Output* out) except -1:
+    """Put their seal before frames; False where one may not cover so much."""
+    cdef uint64_t sequence = sealer.sequence
+    cdef bytes signature
+    if out.size > <size_t>sealer.most:
+        return False
+    room_in(out, SEAL_BYTES)
+    sealer.sequence = sequence + 1
+    signature = sealer.sign(nonce_of(sequence), b"", PyMemoryView_FromMemory(out.at, out.size, PyBUF_READ))
+    memmove(out.at + SEAL_BYTES, out.at, out.size)
+    write_seal(<uint8_t*>out.at, <uint32_t>out.size, PyBytes_AS_STRING(signature))
+    out.size += SEAL_BYTES
+    return True
+
+
+cdef size_t open_seals(unsealer, char* data, size_t size, size_t* verified) except? 0xFFFFFFFF:
+    """Verify the whole and sound seals that a read begins with, and return where the rest begins.
+
+    Their frames are moved to the front; ``verified`` says how long they are.
+    """
+    cdef uint8_t[SEAL_BYTES] expected
+    cdef size_t at = 0, covered
+    cdef uint64_t sequence
+    verified[0] = 0
+    if unsealer.held or unsealer.fault is not None:
+        return 0
+    while size - at >= SEAL_BYTES:
+        covered = hc_u32(<uint8_t*>data + at + FRAME_HEAD_BYTES + 1)
+        write_seal(expected, <uint32_t>covered, data + at + SIGNATURE_AT)
+        if memcmp(expected, data + at, SEAL_BYTES) or covered > size - at - SEAL_BYTES or covered > <size_t>unsealer.most:
+            break
+        sequence = unsealer.sequence
+        signature = PyBytes_FromStringAndSize(data + at + SIGNATURE_AT, SIGNATURE_BYTES)
+        try:
+            unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(data + at + SEAL_BYTES, covered, PyBUF_READ))
+        except Exception:
+            break
+        unsealer.sequence = sequence + 1
+        memmove(data + verified[0], data + at + SEAL_BYTES, covered)
+        verified[0] += covered
+        at += SEAL_BYTES + covered
+    return at

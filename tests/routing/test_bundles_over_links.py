@@ -1,0 +1,108 @@
+"""Bundles that compiled code sends over a link by itself: counted, bounded and failed like any other request."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import FORWARD_MAX_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
+from hypercache.resp.replies import OK, bulk
+from hypercache.wire import Extension
+from hypercache.wire.extension import encode_extended
+from hypercache.wire.messages import Command, CommandReply
+from tests.net.peers import GONE, extend, linked, peer_factory
+from tests.resp.exchange import request
+from tests.routing.test_bundles import Doorway
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+
+class Linked(Doorway):
+    """A door whose node has a link to the second one, over which a bundle has gone before."""
+
+    def __init__(self) -> None:
+        super().__init__(3)
+        self.factory = peer_factory(clock=self.net.clock)
+        self.forwarding = self.node.router.forwarding
+        self.caller, self.key = self.call(), self.net.key_of(2, 0)
+        self.relink()
+        self.answer(*self.ask("GET", self.key), bulk(b"v"))
+        assert self.caller.received() == bulk(b"v")
+
+    def relink(self) -> None:
+        self.link, self.wire = linked(self.factory)
+        extend(self.link)
+        self.link.member = True
+        self.node.wires[2] = self.link  # type: ignore[assignment]
+
+    def ask(self, *words: Any) -> list[int]:
+        """Have the client ask; return the numbers of the messages that this makes."""
+        self.caller.send(request(*words))
+        self.turn()
+        events: list[Any] = self.wire.events()
+        assert [each.message for each in events] == [Command(2, 0, "default", request(*words))] * len(events)
+        return [each.extension.exchange for each in events]
+
+    def answer(self, number: int, replies: bytes = OK) -> None:
+        self.link.dataReceived(encode_extended(CommandReply(replies), Extension(number, True)))
+
+
+@pytest.fixture
+def door() -> Iterator[Linked]:
+    made = Linked()
+    yield made
+    made.close()
+
+
+def test_python_is_not_asked_and_all_is_counted(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(door.forwarding, "way_to", None)
+    (number,) = door.ask("SET", door.key, 1)
+    forwarding, meter = door.forwarding, door.factory.metrics.meter(Command.TYPE)
+    assert (forwarding.waiting, forwarding.waiting_bytes) == (1, len(request("SET", door.key, 1)))
+    door.answer(number)
+    assert door.caller.received() == OK
+    assert (forwarding.waiting, forwarding.waiting_bytes, forwarding.sent, forwarding.answered) == (0, 0, 2, 2)
+    assert (meter.sent, meter.round_trips.count) == (2, 2)
+
+
+@pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "late"])
+def test_of_a_write_without_an_answer_nobody_knows_what_became(door: Linked, is_lost: bool) -> None:
+    door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
+    door.ask("SET", door.key, 1)
+    if is_lost:
+        door.link.connectionLost(GONE)
+    else:
+        door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
+    assert door.caller.received().startswith(b"-UNKNOWN node 2")
+    assert (door.forwarding.waiting, door.forwarding.waiting_bytes) == (0, 0)
+
+
+@pytest.mark.parametrize("ending", ["retired", "no member"])
+def test_the_next_one_goes_over_the_link_that_has_taken_the_place(door: Linked, ending: str) -> None:
+    if ending == "retired":
+        door.link.retire("replaced")
+    else:
+        door.link.member = False
+    door.relink()
+    assert len(door.ask("SET", door.key, 1)) == 1
+
+
+@pytest.mark.parametrize(("name", "most"), [("waiting", FORWARDS_MAX_COUNT), ("waiting_bytes", FORWARD_MAX_BYTES)])
+def test_what_waits_is_bounded(door: Linked, name: str, most: int) -> None:
+    setattr(door.forwarding, name, most)
+    assert door.ask("SET", door.key, 1) == []
+    assert door.caller.received().startswith(b"-BUSY")
+
+
+def test_of_a_node_in_trouble_python_decides_and_hears(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+    heard: list[Any] = []
+    door.forwarding.troubles[2] = None  # type: ignore[index]
+    monkeypatch.setattr(door.forwarding, "way_to", lambda node: heard.append(node) or door.link)
+    monkeypatch.setattr(door.forwarding, "delivered", lambda node, *_: heard.append(node))
+    door.answer(*door.ask("GET", door.key))
+    assert heard == [2, 2]
