@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     _Asked = tuple[Sequence[Server], Callable[..., None]]
     """Servers, and how they are asked."""
 
-# So many that it hardly counts what fifty connections cost to begin, and what nodes take while they rest.
+# So many that it is a tenth at most what fifty connections cost to begin, and what nodes take while they rest.
 _REQUESTS: Final = {1: 50_000, 16: 500_000, 100: 1_500_000}
 # Of stores whose replies wait, a tenth will do.
 _LEVELS_SHARE: Final = 10
