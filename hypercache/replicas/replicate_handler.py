@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.replication.apply import DONE, RETRY_LATER
+from hypercache.replication.apply import DONE, RETRY_LATER, Applier
 from hypercache.replication.framing import SET_KEPT
 from hypercache.replication.records import set_message
 from hypercache.replication.runs import PROMPT
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from hypercache.net.link import PeerLink
     from hypercache.net.peer import PeerContext
     from hypercache.replicas.joint_answers import JointAnswers
-    from hypercache.replication.apply import Applier
 
 # Plain ints: an enum takes several calls to compare, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
@@ -40,8 +39,9 @@ class ReplicateHandler:
     requires_auth = True
 
     def __init__(self, applier: Applier, synced: Callable[[int], None] | None = None, joint: JointAnswers | None = None) -> None:
-        self._applier = applier
-        self.keyspace = applier.keyspace
+        # A storage node has something else in its place, and no stores for compiled code to put records into.
+        self._applier = applier if isinstance(applier, Applier) else None
+        self.keyspace = None if self._applier is None else self._applier.keyspace
         self._apply = applier.apply
         self._synced = synced
         self._joint = joint
@@ -50,7 +50,7 @@ class ReplicateHandler:
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
         """Return where compiled code puts records, as `Applier.open_run`; None where the message is for `handle`."""
-        if self._joint is None or not int(link.capabilities) & _JOINT_ANSWERS:
+        if self._applier is None or self._joint is None or not int(link.capabilities) & _JOINT_ANSWERS:
             return None
         try:
             found = self._applier.open_run(str(name, "utf-8"), size, now_ms)
@@ -61,7 +61,7 @@ class ReplicateHandler:
     def store_of_stranger(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
         """Return where compiled code puts a base peer's SETs, as `Applier.open_unbounded`; None where they are for `handle`."""
         try:
-            return None if link.member else self._applier.open_unbounded(str(name, "utf-8"), now_ms)
+            return None if link.member or self._applier is None else self._applier.open_unbounded(str(name, "utf-8"), now_ms)
         except UnicodeDecodeError:
             return None
 

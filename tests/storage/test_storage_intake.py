@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from zope.interface.verify import verifyObject
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IMessageHandler, IReplicator
+from hypercache.replicas.replicate_handler import ReplicateHandler
 from hypercache.replication.framing import FLUSH_COMMAND
 from hypercache.wire import Extension, More, Operation, Status
 from hypercache.wire.messages import ReplicateData
@@ -40,6 +42,10 @@ def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", t
 def test_they_are_what_links_expect(storage: StorageNode) -> None:
     assert verifyObject(IReplicator, storage.intake)
     assert verifyObject(IMessageHandler, storage.serving)
+
+
+def test_compiled_code_is_given_no_store_for_a_base_peers_sets(storage: StorageNode) -> None:
+    assert ReplicateHandler(storage.intake).store_of_stranger(SimpleNamespace(member=False), b"default", NOW_MS) is None
 
 
 def test_the_changes_of_one_read_are_one_write_and_answered_when_the_backend_has_them(storage: StorageNode) -> None:
