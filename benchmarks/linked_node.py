@@ -20,17 +20,17 @@ from zope.interface import implementer
 
 from benchmarks.asking import Asking, Task, keep_in_flight, listen_to_orders, say
 from benchmarks.json_values import json_values
+from hypercache.changes.apply import Applier
 from hypercache.config import load_settings
-from hypercache.discovery import Plugins
 from hypercache.interfaces import IMessageHandler, IMessageHandlerFactory
 from hypercache.limits import KIB
-from hypercache.net.lean import lean_reactor
+from hypercache.net.reactor.epoll import lean_reactor
 from hypercache.net.tracing import Tracer
-from hypercache.persist.identity import Identity
-from hypercache.replicas.replication import Replication
-from hypercache.replication.apply import Applier
-from hypercache.roles.peering import Peering
-from hypercache.roles.process import tune_garbage_collection
+from hypercache.persistence.identity import Identity
+from hypercache.plugin_loader import Plugins
+from hypercache.replication.service import Replication
+from hypercache.roles.process.tuning import tune_garbage_collection
+from hypercache.roles.wiring.cluster_port import Peering
 from hypercache.store import Keyspace
 from hypercache.wire import SCHEMA, Message
 from hypercache.wire.extension import request_head
@@ -39,7 +39,7 @@ from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
     from hypercache.config import Settings
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
 
 _CONTENT_BYTES = 100
 _VALUE_BYTES = 64 * KIB

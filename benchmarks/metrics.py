@@ -16,11 +16,11 @@ from zope.interface import implementer
 from benchmarks.report import Row
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import ERRORS_MAX_COUNT, MAX_FRAME_BYTES, RESYNC_MAX_BYTES
-from hypercache.net.latency import Latency
-from hypercache.net.lean import lean_reactor
+from hypercache.net.histogram import Latency
 from hypercache.net.metrics import MessageMetrics, Meter
-from hypercache.net.peer import LinkSettings, PeerFactory, PeerLink
-from hypercache.net.router import Router
+from hypercache.net.peers.factory import LinkSettings, PeerFactory, PeerLink
+from hypercache.net.peers.handler_registry import Router
+from hypercache.net.reactor.epoll import lean_reactor
 from hypercache.wire.messages import SCHEMA, ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from hashlib import sha1
 import msgspec
 
 from hypercache.values.crc64 import crc64
-from hypercache.values.dump import dump
 from hypercache.values.hashes import Hash
+from hypercache.values.rdb import dump
 
 KEYS_COUNT = 100_000
 

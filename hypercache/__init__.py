@@ -12,8 +12,8 @@ from hypercache.version import __version__
 
 if TYPE_CHECKING:
     from hypercache.client import Client
+    from hypercache.roles.custom_links import connect, listen
     from hypercache.roles.embedded import Node
-    from hypercache.roles.linking import connect, listen
     from hypercache.wire import Message
 
 __all__ = ["Client", "Message", "Node", "__version__", "connect", "listen"]
@@ -22,8 +22,8 @@ _PLACES = {
     "Client": "hypercache.client",
     "Message": "hypercache.wire",
     "Node": "hypercache.roles.embedded",
-    "connect": "hypercache.roles.linking",
-    "listen": "hypercache.roles.linking",
+    "connect": "hypercache.roles.custom_links",
+    "listen": "hypercache.roles.custom_links",
 }
 
 install()

@@ -15,7 +15,7 @@ class IMessageHandler(Interface):
         """Handle one message.
 
         Args:
-            context: a `hypercache.net.peer.PeerContext`: who sent it, and what came with it.
+            context: a `hypercache.net.peers.factory.PeerContext`: who sent it, and what came with it.
             message: the decoded message.
 
         Returns:
@@ -192,9 +192,10 @@ class IStorageBackendFactory(Interface):
 
 
 class IStorageBackend(Interface):
-    """Keeps records for good, behind the nodes: `hypercache.storage` has ``lmdb``, ``redis`` and ``postgres``.
+    """Keeps records for good, behind the nodes: `hypercache.storage_tier` has ``lmdb``, ``redis`` and ``postgres``.
 
-    A record is a `hypercache.storage.StoredRecord`. Of all that is written under a key the latest stamp stays, in whatever order it
+    A record is a `hypercache.storage_tier.StoredRecord`. Of all that is written under a key the latest stamp stays, in whatever
+    order it
     comes and however often; a deletion is a record without a value (a tombstone), and stays likewise until it is collected. Every
     method returns a Deferred; it fails with a BackendError, whose ``retryable`` says whether the same may succeed later.
     A value that is no string is an `Encoded` of `hypercache.store.types`, and must come back as one.
@@ -302,7 +303,8 @@ class ILoader(Interface):
             key: bytes.
 
         Returns:
-            Bytes; None where the origin has no such key; or a `hypercache.storage.loading.read_through.Loaded`: the value and how
+            Bytes; None where the origin has no such key; or a `hypercache.storage_tier.loading.read_through.Loaded`: the value and
+            how
             long it is fresh. What is raised is told to the client as ``-LOADERR``, and stands in the log.
         """
 
@@ -325,7 +327,7 @@ class IConflictResolver(Interface):
         Args:
             store: the store's name.
             key: bytes.
-            earlier: a `hypercache.replication.vectors.Version`: the one with the earlier stamp.
+            earlier: a `hypercache.changes.version_vectors.Version`: the one with the earlier stamp.
             later: the other one.
 
         Returns:
@@ -341,7 +343,7 @@ class IReplicator(Interface):
         """A member can be reached: tell it what it missed, then every change.
 
         Args:
-            link: its `hypercache.net.link.PeerLink`; what it said of itself is its ``greeting``, None of a base peer.
+            link: its `hypercache.net.peers.protocol.PeerLink`; what it said of itself is its ``greeting``, None of a base peer.
         """
 
     def link_down(link):  # noqa: N805

@@ -228,7 +228,8 @@ QUORUM_BATCH_COUNT: Final = 256
 QUORUM_BATCH_BYTES: Final = 256 * KIB
 # What a message keeps free beside the longest value.
 QUORUM_FRAME_SPARE_BYTES: Final = 64 * KIB
-# Compiled code makes values of up to so much without a look at a store's bound (`PENDING_BATCH_BYTES` in core/forwarding.pxi).
+# Compiled code makes values of up to so much without a look at a store's bound (`PENDING_BATCH_BYTES` in
+# core/engine/forwarding.pxi).
 QUORUM_UNCHECKED_VALUE_BYTES: Final = 1 * MIB
 QUORUM_WINDOW_COUNT: Final = 8
 QUORUM_RETRY_SECONDS: Final = 0.05

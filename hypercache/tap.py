@@ -10,8 +10,8 @@ from twisted.python import usage
 
 from hypercache.config import read_settings
 from hypercache.errors import ConfigurationError, PluginError, StorageError
-from hypercache.roles.process import garbage_left
-from hypercache.roles.signals import hold_signals
+from hypercache.roles.process.signals import hold_signals
+from hypercache.roles.process.tuning import garbage_left
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,11 +92,11 @@ def makeService(options: Options) -> IService:
     # Not before the role is known: importing a node's parts costs half a second, which --help need not pay.
     from twisted.internet import reactor
 
-    from hypercache.net.lean import lean_reactor
+    from hypercache.net.reactor.epoll import lean_reactor
     from hypercache.net.tracing import mark_traced
-    from hypercache.roles.checking import faults_of
-    from hypercache.roles.launch import Launch
-    from hypercache.roles.process import make_time_steady, stop_once
+    from hypercache.roles.process.launch import Launch
+    from hypercache.roles.process.tuning import make_time_steady, stop_once
+    from hypercache.roles.settings.validation import faults_of
 
     given: NodeOptions = options.subOptions
     reading: Reading = given["settings"]

@@ -33,7 +33,7 @@ settings.register_profile("steady", deadline=None, derandomize=True, max_example
 settings.load_profile("steady")
 
 TESTS = Path(__file__).parent
-CLUSTERS = {"cluster", "consensus", "proxy", "replicas", "routing", "storage", "testing"}
+CLUSTERS = {"cluster", "proxy", "raft_driver", "raft_stores", "replication", "routing", "storage_tier", "testing"}
 """Where tests are that start whole clusters in their process: most of what these do is done for every slot."""
 
 PATIENCE_SECONDS = 180.0

@@ -1,13 +1,17 @@
-"""Programs and plug-ins written for an earlier release import modules by the names that these had."""
+"""Import paths of earlier releases keep working."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-PROGRAM = """
+import hypercache
+from hypercache.former_names.modules import MOVED
+
+SAME_OBJECT = """
 from {former} import {name} as former
 from {present} import {name} as present
 import {former}, {present}
@@ -15,21 +19,56 @@ assert former is present
 assert {present}.__spec__.name == "{present}"
 """
 
+IMPORT_ALL = """
+import importlib, sys, types
+for name in sys.stdin.read().split():
+    parent, _, child = name.rpartition(".")
+    module = importlib.import_module(name)
+    assert getattr(importlib.import_module(parent), child) is module or not hasattr(module, "__path__"), name
+for name, module in list(sys.modules.items()):
+    parent, _, child = name.rpartition(".")
+    if parent.startswith("hypercache") and module.__name__ == name:
+        bound = getattr(sys.modules[parent], child)
+        assert bound is module or not isinstance(bound, types.ModuleType), f"a former name has replaced {name}"
+"""
+
+
+def run(program, stdin=""):
+    return subprocess.run([sys.executable, "-W", "error", "-c", program], input=stdin, capture_output=True, text=True, check=False)
+
 
 @pytest.mark.parametrize(
     ("former", "present", "name"),
     [
         ("hypercache.auth.handshake", "hypercache.net.auth.handshake", "Handshake"),
         ("hypercache.layers.stack", "hypercache.net.layers.stack", "FrameLayer"),
-        ("hypercache.loading.read_through", "hypercache.storage.loading.read_through", "Loaded"),
+        ("hypercache.loading.read_through", "hypercache.storage_tier.loading.read_through", "Loaded"),
         ("hypercache.tracing", "hypercache.net.tracing", "Tracer"),
-        ("hypercache.cluster.ring_view", "hypercache.net.ring_view", "RingView"),
+        ("hypercache.cluster.ring_view", "hypercache.replication.ring_view", "RingView"),
+        ("hypercache.storage", "hypercache.storage_tier", "StoredRecord"),
+        ("hypercache.replication.quorum", "hypercache.replication.quorum.model.pending_writes", "PendingWrites"),
     ],
 )
-def test_a_former_name_is_the_same_module(former: str, present: str, name: str) -> None:
-    subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM.format(former=former, present=present, name=name)], check=True)
+def test_former_name_gives_the_same_object(former, present, name):
+    assert run(SAME_OBJECT.format(former=former, present=present, name=name)).stderr == ""
 
 
-def test_what_never_was_a_module_is_none() -> None:
-    done = subprocess.run([sys.executable, "-c", "import hypercache.auth.nothing"], capture_output=True, text=True, check=False)
-    assert "No module named 'hypercache." in done.stderr
+def test_every_released_module_imports_and_hides_no_current_module():
+    assert run(IMPORT_ALL, Path(__file__).with_name("released_modules.txt").read_text()).stderr == ""
+
+
+def test_moved_module_imports_from_its_former_package():
+    program = (
+        "from hypercache.storage import backends; from hypercache.resp import strings; print(backends.__name__, strings.__name__)"
+    )
+    assert run(program).stdout == "hypercache.storage_tier.backends.registry hypercache.resp.commands.types.strings\n"
+
+
+def test_unknown_module_in_a_former_package_is_not_found():
+    assert "No module named 'hypercache.auth.nothing'" in run("import hypercache.auth.nothing").stderr
+
+
+def test_no_current_module_has_a_former_name():
+    package = Path(hypercache.__file__).parent
+    paths = [package / name.replace(".", "/") for name in MOVED]
+    assert [path for path in paths if path.with_suffix(".py").exists() or (path / "__init__.py").exists()] == []

@@ -12,9 +12,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROOT = Path(__file__).parents[1]
-PURE = {"wire", "raft", "ring", "control", "store", "replication", "resp"}
+PURE = {
+    *("wire", "raft", "ring", "cluster_state", "store", "changes", "resp"),
+    *("replication.quorum.model", "replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
+    *("replication.sync.pulls", "replication.sync.diff", "replication.sync.record_packer", "replication.sync.rate_limit"),
+    "proxy.near_cache.entries",
+}
+"""Packages and modules without I/O, clocks or randomness of their own."""
 IMPURE_MODULES = {"twisted", "zope", "time", "random", "socket", "os", "OpenSSL", "pathlib", "threading", "asyncio"}
-PURE_IMPORTS = {("replication", "wire"), ("raft", "wire")}
+PURE_IMPORTS = {("changes", "wire"), ("raft", "wire"), ("replication", "wire"), ("replication", "changes")}
 MODULES = sorted((ROOT / "hypercache").rglob("*.py"))
 
 
@@ -70,13 +76,17 @@ def test_imports_go_down_the_list_only_and_those_for_types_do_too() -> None:
     assert not faults
 
 
-def test_pure_packages_import_neither_the_world_nor_each_other() -> None:
-    faults = []
+def is_pure(module: str) -> bool:
+    return any(f"{module}.".startswith(f"hypercache.{name}.") for name in PURE)
+
+
+def test_pure_modules_import_neither_io_nor_each_other() -> None:
+    violations = []
     for path in MODULES:
         package = package_of(path)
-        for module in imports(path, types=False) if package in PURE else ():
+        for module in imports(path, types=False) if is_pure(".".join(path.relative_to(ROOT).with_suffix("").parts)) else ():
             first, *rest = module.split(".")
-            other = rest[0] if first == "hypercache" and rest else ""
-            if first in IMPURE_MODULES or (other in PURE - {package} and (package, other) not in PURE_IMPORTS):
-                faults.append(f"{path} imports {module}")
-    assert not faults
+            crosses = is_pure(module) and rest[0] != package and (package, rest[0]) not in PURE_IMPORTS
+            if first in IMPURE_MODULES or crosses:
+                violations.append(f"{path} imports {module}")
+    assert not violations

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hypercache.resp import built_in_commands
-from hypercache.resp.catalogue import ABSENT
+from hypercache.resp.acl.catalogue import ABSENT
 
 if TYPE_CHECKING:
     from hypercache.resp.table import Command

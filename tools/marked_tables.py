@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from hypercache.net.admin import document as metrics
+from hypercache.admin import document as metrics
 from hypercache.wire import document as messages
 
 DOCS: Final = Path(__file__).parents[1] / "docs"

@@ -11,7 +11,7 @@ import msgspec
 
 from hypercache.config import Settings
 from hypercache.config.bounds import CHOICES, HIGHEST, LOWEST, SHARES, SIZES
-from hypercache.roles.reloading import LIMITS, PARAMETERS
+from hypercache.roles.settings.reload import LIMITS, PARAMETERS
 
 ROOT: Final = Path(__file__).parents[1]
 EXAMPLE: Final = ROOT / "etc" / "node.toml"

@@ -7,7 +7,7 @@ import msgspec
 
 from hypercache.cli.settings import read, settings_options
 from hypercache.config import PluginSettings
-from hypercache.discovery import Plugin, Plugins, complaint, load_plugins
+from hypercache.plugin_loader import Plugin, Plugins, complaint, load_plugins
 from hypercache.wire import Schema
 
 

@@ -9,7 +9,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from hypercache.cli.asking import AdminPort, admin_options, names_of
+from hypercache.cli.admin_client import AdminPort, admin_options, names_of
 from hypercache.errors import ConfigurationError
 
 _PAUSE_SECONDS: Final = 1.0

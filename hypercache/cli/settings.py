@@ -56,7 +56,7 @@ def validate(file: str, role: str) -> None:
     # All that a node consists of: other commands need not wait for it.
     from twisted.internet import reactor
 
-    from hypercache.roles.checking import faults_of
+    from hypercache.roles.settings.validation import faults_of
 
     reading = read_settings(file, environment=os.environ)
     faults = faults_of(reading, role, reactor)

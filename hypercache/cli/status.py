@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from hypercache.cli.asking import AdminPort, admin_options, names_of
+from hypercache.cli.admin_client import AdminPort, admin_options, names_of
 from hypercache.errors import ConfigurationError
 from hypercache.levels import RAFT
 
@@ -34,7 +34,7 @@ def status(as_json: bool, **port: Any) -> None:
 
 
 def show(report: dict[str, Any], console: Console) -> None:
-    """Print a report of `hypercache.control.report.status_report` as tables."""
+    """Print a report of `hypercache.cluster_state.report.status_report` as tables."""
     node = report["node"]
     names = names_of(report)
     leader = names.get(report["leader"], str(report["leader"])) if report["leader"] else "none known"

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Self
 from twisted.internet.defer import Deferred, DeferredList
 
 from hypercache.client.cluster import Cluster
+from hypercache.client.command_info import Rules, as_bytes, refusal_of
 from hypercache.client.commands import Commands
-from hypercache.client.dialling import Dialler, Greeting
-from hypercache.client.dispatching import Dispatcher
+from hypercache.client.connector import Dialler, Greeting
+from hypercache.client.dispatcher import Dispatcher
 from hypercache.client.near_cache import NearCache
-from hypercache.client.rules import Rules, as_bytes, refusal_of
+from hypercache.client.pool import Singles
 from hypercache.client.servers import parse_servers
-from hypercache.client.singles import Singles
 from hypercache.client.subscriptions import Handler, Subscriptions
 from hypercache.client.transactions import Batch, Transaction
 from hypercache.errors import CommandError, ConfigurationError, HyperCacheError

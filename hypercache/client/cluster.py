@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterator
 
+    from hypercache.client.command_info import Rules
     from hypercache.client.connection import Connection
-    from hypercache.client.dialling import Dialler
-    from hypercache.client.rules import Rules
+    from hypercache.client.connector import Dialler
 
 _REFRESH_SECONDS: Final = 0.1
 _log = Logger()

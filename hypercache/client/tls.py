@@ -8,8 +8,8 @@ from OpenSSL import crypto
 from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
 
 from hypercache.errors import ConfigurationError
-from hypercache.net.tls_context import read_chain, read_key
-from hypercache.net.tls_faults import explain
+from hypercache.net.tls.context import read_chain, read_key
+from hypercache.net.tls.errors import explain
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IOpenSSLClientConnectionCreator

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 from twisted.internet.defer import Deferred
 
+from hypercache.client.command_info import as_bytes, refusal_of
 from hypercache.client.commands import Commands
 from hypercache.client.connection import Argument, Connection, Request, Unheeded, pack
-from hypercache.client.dialling import all_of
-from hypercache.client.dispatching import LATER, Routed
-from hypercache.client.rules import as_bytes, refusal_of
+from hypercache.client.connector import all_of
+from hypercache.client.dispatcher import LATER, Routed
 from hypercache.errors import CommandError, ConflictError, HyperCacheError, LinkLostError
 from hypercache.slots import slot_of
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
     from types import TracebackType
 
-    from hypercache.client.singles import Singles
+    from hypercache.client.pool import Singles
 
 
 class Queued(Deferred[Any]):

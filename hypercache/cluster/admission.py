@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from hypercache.control.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
-from hypercache.control.state import ControlState, MemberState, shown_node
+from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
+from hypercache.cluster_state.state import ControlState, MemberState, shown_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse, NodeLeaveResponse
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.net.link import PeerLink
-    from hypercache.persist.identity import Identity
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.persistence.identity import Identity
 
 _log = Logger()
 

@@ -12,26 +12,26 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
 from hypercache.cluster.admission import Admission
-from hypercache.cluster.group_figures import group_status
+from hypercache.cluster.boot_barrier import Starts
+from hypercache.cluster.failure_detector import Detector
 from hypercache.cluster.handlers import leave_handler, plan_handler
-from hypercache.cluster.last_users import last_users
 from hypercache.cluster.plan_reports import nothing_gained
+from hypercache.cluster.raft_stats import group_status
 from hypercache.cluster.reconciler import Reconciler, holds_nothing, suspects_nobody
-from hypercache.cluster.starts import Starts
-from hypercache.cluster.state_telling import StateTelling
-from hypercache.cluster.suspicion import Detector
-from hypercache.consensus.driver import Consensus, ConsensusLimits
-from hypercache.consensus.links import SENDERS, Links, RaftHandler
-from hypercache.consensus.settings import raft_options
-from hypercache.control.commands import AddMember, FoundCluster
-from hypercache.control.duties import Policy
-from hypercache.control.report import status_report
+from hypercache.cluster.recovered_users import last_users
+from hypercache.cluster.state_push import StateTelling
+from hypercache.cluster_state.commands import AddMember, FoundCluster
+from hypercache.cluster_state.leader_actions import Policy
+from hypercache.cluster_state.report import status_report
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
-from hypercache.net.told_handler import ToldHandler
-from hypercache.persist.raft_log import RaftStorage, Recovered, open_raft_storage
+from hypercache.net.peers.handlers import ToldHandler
+from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
-from hypercache.replicas.quorum.leases import last_control_index
+from hypercache.raft_driver.driver import Consensus, ConsensusLimits
+from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
+from hypercache.raft_driver.settings import raft_options
+from hypercache.replication.quorum.lease_service import last_control_index
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
 from hypercache.wire.messages import ClusterState, PlanReport, Suspicion
@@ -44,14 +44,14 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.membership import Membership
     from hypercache.cluster.plan_reports import PlanFigures
+    from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
-    from hypercache.consensus.contracts import Journal
-    from hypercache.consensus.stores.machine import ClusterMachine
-    from hypercache.control.state import ControlState
-    from hypercache.net.link import PeerLink
-    from hypercache.persist.disk import Disk
-    from hypercache.persist.identity import Identity
-    from hypercache.persist.manifest import Manifest
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.persistence.disk import Disk
+    from hypercache.persistence.identity import Identity
+    from hypercache.persistence.manifest import Manifest
+    from hypercache.raft_driver.contracts import Journal
+    from hypercache.raft_stores.machine import ClusterMachine
 
 _log = Logger()
 

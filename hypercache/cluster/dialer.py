@@ -15,9 +15,9 @@ from twisted.python.failure import Failure
 from hypercache.errors import PassingError
 from hypercache.limits import CONNECT_TIMEOUT_SECONDS, JOIN_TIMEOUT_SECONDS, RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 from hypercache.net.addresses import parse_address
-from hypercache.net.link import Meant
-from hypercache.net.negotiation import UnspokenError
-from hypercache.net.peer import PeerFactory, PeerLink
+from hypercache.net.peers.factory import PeerFactory, PeerLink
+from hypercache.net.peers.handshake import UnspokenError
+from hypercache.net.peers.protocol import Meant
 
 if TYPE_CHECKING:
     import random

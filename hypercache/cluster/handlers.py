@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.claimed_sender import impostor
-from hypercache.net.told_handler import ToldHandler
+from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.sender_check import impostor
 from hypercache.wire import ErrorCode, Message, Status
 from hypercache.wire.messages import HashRingQuery, HashRingUpdate, NodeJoinRequest, NodeLeaveRequest, NodeLeaveResponse, PlanReport
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.admission import Admission
     from hypercache.cluster.membership import Membership
-    from hypercache.net.peer import PeerContext
+    from hypercache.net.peers.factory import PeerContext
 
 
 @implementer(IMessageHandler)

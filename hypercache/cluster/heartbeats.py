@@ -9,8 +9,8 @@ import psutil
 
 from hypercache.errors import RequestError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, REST_HEARTBEATS_COUNT
-from hypercache.net.duty import Duty
-from hypercache.net.rest import rest_of
+from hypercache.net.reactor.idle import rest_of
+from hypercache.net.reactor.periodic import Duty
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.cluster.membership import Membership
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
 
 LOAD_MAX: Final = 10_000
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import xxhash
 
-from hypercache.net.peer import PeerLink
+from hypercache.net.peers.factory import PeerLink
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:

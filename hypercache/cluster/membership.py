@@ -12,14 +12,14 @@ import xxhash
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from hypercache.cluster.joining import Joining, request_to_join
+from hypercache.cluster.connector import Joining, request_to_join
+from hypercache.cluster.duplicate_nodes import answer_second, are_two, meet_itself
 from hypercache.cluster.members import Agreement, Member, NodeFacts, node_hash
-from hypercache.cluster.rivals import answer_second, are_two, meet_itself
-from hypercache.control.state import ControlState, shown_node
+from hypercache.cluster_state.state import ControlState, shown_node
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
-from hypercache.net.negotiation import speaks_ours
+from hypercache.net.peers.handshake import speaks_ours
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from hypercache.cluster.dialer import Dialer
-    from hypercache.net.peer import PeerLink
-    from hypercache.persist.identity import Identity
+    from hypercache.net.peers.factory import PeerLink
+    from hypercache.persistence.identity import Identity
 
 _log = Logger()
 

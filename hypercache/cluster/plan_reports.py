@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.control.duties_ring import PlanProgress
-from hypercache.control.plans import target_of
+from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.limits import PLAN_REPORT_SECONDS
 from hypercache.wire.messages import PlanReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.control.state import ControlState
+    from hypercache.cluster_state.state import ControlState
     from hypercache.wire.schema import Message
 
     PlanFigures = tuple[int, int, int, int]

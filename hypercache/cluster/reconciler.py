@@ -1,7 +1,8 @@
 """What a node does for the cluster beside its part in Raft: it tells the leader what it sees, and as leader it sees to the others.
 
 It tells whom it does not hear, and how far it is with what it should hold; a leader looks after members, group and ring. All this
-is on a clock. Everything that a leader decides is decided by pure functions (`hypercache.control.duties`), and becomes true by an
+is on a clock. Everything that a leader decides is decided by pure functions (`hypercache.cluster_state.leader_actions`), and
+becomes true by an
 entry of the log alone.
 """
 
@@ -11,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
 
+from hypercache.cluster.failure_detector import Detector
 from hypercache.cluster.plan_reports import PlanReports
-from hypercache.cluster.suspicion import Detector
-from hypercache.control.commands import (
+from hypercache.cluster_state.commands import (
     AddMember,
     BeginPlan,
     Command,
@@ -27,11 +28,11 @@ from hypercache.control.commands import (
     decode_outcome,
     proposal,
 )
-from hypercache.control.duties import ChangeGroup, GroupView, Policy, next_duty
-from hypercache.control.state import ControlState, Member, MemberState, shown_node
+from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_duty
+from hypercache.cluster_state.state import ControlState, Member, MemberState, shown_node
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_REPORT_SECONDS
-from hypercache.net.duty import Duty
+from hypercache.net.reactor.periodic import Duty
 from hypercache.raft import ProgressState, Raft, State
 from hypercache.wire.messages import SuspectedNode, Suspicion
 
@@ -49,7 +50,7 @@ _SETTLING_LOOKS: Final = 10
 
 
 class Group(Protocol):
-    """What the reconciler needs of `hypercache.consensus.driver.Consensus`."""
+    """What the reconciler needs of `hypercache.raft_driver.driver.Consensus`."""
 
     @property
     def raft(self) -> Raft:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.control.state import ControlState, Member, NodeKind
+from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.topology import TopologyLink, TopologyNode
@@ -12,8 +12,8 @@ from hypercache.resp.topology import TopologyLink, TopologyNode
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, MutableMapping, Sequence
 
-    from hypercache.net.link import PeerLink
-    from hypercache.net.ring_view import RingView
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.ring_view import RingView
 
     Reached = tuple[str, str]
 

@@ -1,4 +1,4 @@
-"""What clients that track keys hear of those at other nodes (`hypercache.resp.tracking`).
+"""What clients that track keys hear of those at other nodes (`hypercache.resp.pubsub.tracking`).
 
 A node is asked with each read to tell of the next change of what is read (`CommandFlag.TRACKED`); it does that by Invalidate, as it
 does for near caches. Prefixes are told to all nodes as channels are.
@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.channels import PREFIX
-from hypercache.resp.scanning import elements, text_of
+from hypercache.resp.pubsub.channels import PREFIX
+from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Invalidate
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.net.link import PeerLink
-    from hypercache.resp.tracking import Trackers
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.resp.pubsub.tracking import Trackers
     from hypercache.ring import View
 
 _WHOLE_STORE: Final = 0xFFFF

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.claimed_sender import impostor
+from hypercache.net.peers.sender_check import impostor
 from hypercache.wire import Status
 from hypercache.wire.messages import Heartbeat, HeartbeatResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.net.peer import PeerContext
+    from hypercache.net.peers.factory import PeerContext
     from hypercache.wire.messages import GenericError
 
 _NS_PER_MS: Final = 1_000_000

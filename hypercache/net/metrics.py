@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Annotated, Final, get_type_hints
 
-from hypercache.net.latency import PERCENTILES, Latency
-from hypercache.net.lifecycle import LinkState
+from hypercache.net.histogram import PERCENTILES, Latency
+from hypercache.net.peers.lifecycle import LinkState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire.schema import Schema
 
 

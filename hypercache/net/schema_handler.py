@@ -13,7 +13,7 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, SchemaRequest, SchemaResponse
 
 if TYPE_CHECKING:
-    from hypercache.net.peer import PeerContext
+    from hypercache.net.peers.factory import PeerContext
     from hypercache.wire.schema import Schema
 
 

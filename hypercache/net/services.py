@@ -9,8 +9,8 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from hypercache.config import Settings
-from hypercache.net.link import PeerLink
 from hypercache.net.metrics import MessageMetrics
+from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.tracing import Tracer
 from hypercache.store import Keyspace
 from hypercache.wire import Message
@@ -27,7 +27,7 @@ class Services(msgspec.Struct, frozen=True):
         clock: the reactor: ``seconds()`` and ``callLater``.
         wall: returns Unix seconds.
         links: returns the links to the members that can be reached.
-        request: sends a message to the member of a node id, again where that is safe (`hypercache.net.retrying`), and returns a
+        request: sends a message to the member of a node id, again where that is safe (`hypercache.net.peers.retry`), and returns a
             Deferred of the answer, which fails with a RequestError.
         tracer: makes the child contexts of what a handler sends on.
     """

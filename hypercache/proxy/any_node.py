@@ -10,7 +10,7 @@ from hypercache.routing.forwarding import Forwarding, Piece, refuse
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command

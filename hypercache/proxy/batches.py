@@ -122,7 +122,7 @@ class Batches:
         self._get = get
         self._coalesce = coalesce  # whether GETs of one key wait for each other's answer, in stores of level async
         self._lanes: dict[tuple[str, int], _Lane] = {}
-        # The same of what compiled code has sent (`hypercache/core/forwarding.pxi`).
+        # The same of what compiled code has sent (`hypercache/core/engine/forwarding.pxi`).
         self._gathered: dict[tuple[str, int], dict[bytes, Any]] = {}
         # `number`: of the last run.
         # `joined`: how many GETs waited for another one's answer.

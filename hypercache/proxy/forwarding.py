@@ -12,9 +12,9 @@ from hypercache.routing.forwarding import Forwarding, Piece, refuse
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.proxy.breakers import Breakers
+    from hypercache.proxy.circuit_breaker import Breakers
     from hypercache.resp.session import Session
     from hypercache.routing.forwarded_batches import ForwardedBatch
     from hypercache.wire import Message

@@ -10,18 +10,18 @@ from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import FORWARDS_MAX_COUNT
-from hypercache.proxy.copy_choice import PRIMARY, Budget, CopyChoice, ReadPolicies, Speeds
 from hypercache.proxy.filtering.view import FilterView
-from hypercache.proxy.near_cache import NearCache, NearReply
+from hypercache.proxy.near_cache.cache import NearCache, NearReply
 from hypercache.proxy.recent_keys import RecentKeys
-from hypercache.resp.near import near_get, near_request
+from hypercache.proxy.replica_choice import PRIMARY, Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.resp.commands.cluster.near_get import near_get, near_request
 from hypercache.resp.replies import NIL2, NIL3, error
 from hypercache.routing.forwarding import BUSY, Piece
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
     from hypercache.ring import View

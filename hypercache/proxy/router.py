@@ -19,10 +19,10 @@ from hypercache.wire.codes import CommandFlag
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.any_node import AnyNode
-    from hypercache.proxy.breakers import Breakers
+    from hypercache.proxy.circuit_breaker import Breakers
     from hypercache.resp.table import Command
     from hypercache.routing.router import Call, Done, Ring
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.cluster.named_members import member_facts
-from hypercache.consensus.stores.named_stores import request_of
-from hypercache.consensus.stores.stores import dropped_log
-from hypercache.resp.account import NODE, Account
+from hypercache.cluster.member_commands import member_facts
+from hypercache.raft_stores.named_stores import request_of
+from hypercache.raft_stores.stores import dropped_log
+from hypercache.resp.acl.account import NODE, Account
 from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store.eviction import NO_EVICTION
@@ -17,8 +17,8 @@ from hypercache.store.eviction import NO_EVICTION
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.follower import Follower
-    from hypercache.control.state import ControlState
+    from hypercache.cluster.observer import Follower
+    from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.any_node import AnyNode
     from hypercache.resp.table import Command, CommandTable
     from hypercache.store import Keyspace

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError
-from hypercache.resp.acl import change_request
+from hypercache.resp.acl.commands import change_request
 from hypercache.resp.replies import OK, error
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.control.state import ControlState
+    from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.stores import ClusterQuestions
-    from hypercache.resp.users import Change, Users
+    from hypercache.resp.acl.users import Change, Users
 
 _STALE = b"-STALE "
 

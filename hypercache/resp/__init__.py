@@ -5,8 +5,8 @@ from importlib import import_module
 from typing import Final
 
 from hypercache.resp.context import ServerContext
-from hypercache.resp.engine import Engine
-from hypercache.resp.engines import engine_for
+from hypercache.resp.execution.engine import Engine
+from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.session import Session
 from hypercache.resp.table import CommandTable
@@ -14,11 +14,49 @@ from hypercache.resp.table import CommandTable
 __all__ = ["CommandTable", "Engine", "RequestParser", "ServerContext", "Session", "built_in_commands", "engine_for"]
 
 _FAMILIES: Final = (
-    *("connection", "acl", "clients", "observing", "operating", "latencies", "memory", "migrating", "server", "keys"),
-    *("whole_store", "expiry", "strings", "hashes", "field_expiry", "lists", "sets", "sorted_sets", "combined_sets"),
-    *("geo", "hyperloglog", "dumping", "sorting", "streams", "stream_reads", "stream_groups", "stream_info", "bits"),
-    *("bitfield", "lcs", "transactions", "scripts", "functions", "on_behalf", "batch", "lookouts", "pubsub", "tracing"),
-    *("named_stores", "members", "cluster", "copied", "saving"),
+    "commands.server.connection",
+    "acl.commands",
+    "commands.server.client",
+    "stats.slowlog_monitor",
+    "commands.server.role",
+    "stats.latency",
+    "commands.server.memory",
+    "commands.keys.migrate",
+    "commands.server.server",
+    "commands.keys.keys",
+    "commands.keys.keyspace",
+    "commands.keys.expiry",
+    "commands.types.strings",
+    "commands.types.hashes",
+    "commands.types.hash_expiry",
+    "commands.types.lists",
+    "commands.types.sets",
+    "commands.types.sorted_sets",
+    "commands.types.zset_algebra",
+    "commands.types.geo",
+    "commands.types.hyperloglog",
+    "commands.keys.dump",
+    "commands.keys.sort",
+    "commands.streams.entries",
+    "commands.streams.reads",
+    "commands.streams.groups",
+    "commands.streams.info",
+    "commands.types.bitmaps",
+    "commands.types.bitfield",
+    "commands.types.lcs",
+    "commands.server.transactions",
+    "lua.eval",
+    "lua.functions",
+    "execution.run_as",
+    "execution.batch",
+    "execution.remote_blocking",
+    "pubsub.commands",
+    "stats.tracing",
+    "commands.cluster.stores",
+    "commands.cluster.nodes",
+    "commands.cluster.cluster",
+    "commands.cluster.wait",
+    "commands.server.save",
 )
 """The modules that declare commands."""
 

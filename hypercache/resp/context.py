@@ -5,31 +5,31 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import VALUE_MAX_BYTES
-from hypercache.resp.aside import Aside
-from hypercache.resp.channels import Channels
-from hypercache.resp.events import KeyspaceEvents
-from hypercache.resp.observing import Observed
-from hypercache.resp.rates import Rates
-from hypercache.resp.scripting import Scripting
-from hypercache.resp.tracking import Trackers
-from hypercache.resp.users import Users
-from hypercache.values.packing import Packing
+from hypercache.resp.acl.users import Users
+from hypercache.resp.execution.long_running import Aside
+from hypercache.resp.lua.runner import Scripting
+from hypercache.resp.pubsub.channels import Channels
+from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
+from hypercache.resp.pubsub.tracking import Trackers
+from hypercache.resp.stats.rates import Rates
+from hypercache.resp.stats.slowlog_monitor import Observed
+from hypercache.values.encoding_limits import Packing
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
+    from hypercache.resp.commands.cluster.near_get import NearReads
+    from hypercache.resp.commands.cluster.wait import Copies
+    from hypercache.resp.commands.keys.migrate import Targets
+    from hypercache.resp.commands.server.save import Saving
     from hypercache.resp.contracts import Clients, ClusterMembers, KeyspaceLike, Libraries, NamedStores, Router
-    from hypercache.resp.copied import Copies
-    from hypercache.resp.migrating import Targets
-    from hypercache.resp.near import NearReads
+    from hypercache.resp.execution.blocking import Waiting
+    from hypercache.resp.execution.incremental import Steps
     from hypercache.resp.parameters import Parameters
-    from hypercache.resp.saving import Saving
-    from hypercache.resp.steps import Steps
+    from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.table import Command, CommandTable
     from hypercache.resp.topology import Topology
-    from hypercache.resp.tracing import CommandTracer
-    from hypercache.resp.waiting import Waiting
 
 _KINDS_MAX_COUNT: Final = 128
 _KIND_MAX_BYTES: Final = 64

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from hypercache.resp.catalogue import Catalogue
+    from hypercache.resp.acl.catalogue import Catalogue
+    from hypercache.resp.acl.rules import User
+    from hypercache.resp.acl.users import Change
     from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
     from hypercache.resp.glob import Glob
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-    from hypercache.resp.user_rules import User
-    from hypercache.resp.users import Change
     from hypercache.scripting.libraries import Library
 
 
@@ -57,7 +57,7 @@ class Source(Protocol):
         """Fetch the keys that commands are about to read and the store lacks.
 
         Returns False if none is missing. Else ``done`` is called once, later: with None when the commands may run, with
-        `hypercache.resp.running.MUST_WAIT` if that needs room (`Pressure`), or with the error line that answers them.
+        `hypercache.resp.execution.local_run.MUST_WAIT` if that needs room (`Pressure`), or with the error line that answers them.
         """
 
 
@@ -73,7 +73,8 @@ class Pressure(Protocol):
         """Have a command wait for room.
 
         ``size`` is the number of waiting bytes. ``fetches`` says that missing keys need room, too. ``done`` is called once, later:
-        with None when the command may go on, with `hypercache.resp.running.NOT_YET` at ``until`` (the reactor's clock, 0 for
+        with None when the command may go on, with `hypercache.resp.execution.local_run.NOT_YET` at ``until`` (the reactor's clock,
+        0 for
         never), or with the error line that answers it.
         """
 
@@ -101,7 +102,7 @@ class Router(Protocol):
 
     @property
     def ask_others(self) -> Callable[[Any, Command, list[bytes], Callable[[list[bytes]], None]], None]:
-        """Have every other node run a command that is about no store (`hypercache.routing.everywhere.Everywhere.ask_others`)."""
+        """Have every other node run a command that is about no store (`routing.scatter_gather.Everywhere.ask_others`)."""
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the error line that sends a client of Redis Cluster to where a command's keys are; empty where they are here."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from hypercache.resp.replies import OK, array, integer
-from hypercache.resp.scanning import elements
+from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Command, Part
 from hypercache.resp.table import Shares as Shares  # plug-ins import it from here
 from hypercache.slots import slot_of

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.account import NODE
+from hypercache.resp.acl.account import NODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.channels import Name
+    from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import KeyspaceLike, StoreLike
-    from hypercache.resp.drafting import Draft
-    from hypercache.resp.tracking import Tracking
-    from hypercache.resp.transactions import Transaction
-    from hypercache.resp.waiting import BlockedClient
+    from hypercache.resp.execution.blocking import BlockedClient
+    from hypercache.resp.lua.optimistic_run import Draft
+    from hypercache.resp.pubsub.channels import Name
+    from hypercache.resp.pubsub.tracking import Tracking
 
 REPLY_ON: Final = 0
 REPLY_OFF: Final = 1
@@ -138,6 +138,6 @@ class Session:
         self.no_touch = False
         self.readonly = False  # READONLY's state: its reads may be served by a replica
         self.asking = False  # the next command was redirected by -ASK
-        self.trace: object | None = None  # what the next command belongs to (`hypercache.resp.tracing`)
+        self.trace: object | None = None  # what the next command belongs to (`hypercache.resp.stats.tracing`)
         self.transaction: Transaction | None = None  # the commands since MULTI
         self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # what EXEC depends on: what the keys were like

@@ -11,17 +11,17 @@ from typing import Any, Final, Literal
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.categories import categories_of
-from hypercache.resp.durations import Durations
+from hypercache.resp.metadata.categories import categories_of
 from hypercache.resp.replies import Pieces, help_lines
 from hypercache.resp.session import Session
+from hypercache.resp.stats.histogram import Durations
 
 CommandFunction = Callable[[Session, list[bytes]], bytes | None]
 """Takes the session and the arguments, the name first; returns the encoded reply, or None where it comes by `Session.later`; raises
 CommandError."""
 
 Walk = Generator[Callable[[], Any] | None, Any, bytes | Pieces]
-"""A command that is being run in steps (`hypercache.resp.steps`)."""
+"""A command that is being run in steps (`hypercache.resp.execution.incremental`)."""
 
 EVERYWHERE: Final[set[str]] = set()
 """The names of the commands whose declaration says that they are for all slots of a store (`Command.everywhere`)."""
@@ -45,7 +45,7 @@ class Needs(IntEnum):
 
 
 class Blocks(msgspec.Struct, frozen=True):
-    """How a command waits that answers nil where there is nothing yet (`hypercache.resp.waiting`).
+    """How a command waits that answers nil where there is nothing yet (`hypercache.resp.execution.blocking`).
 
     Attributes:
         kind: the type of the values that it waits for.
@@ -83,7 +83,7 @@ class Shares(msgspec.Struct, frozen=True):
     """How a command is answered that is for all slots of a store.
 
     Attributes:
-        entry: what every node is asked of the slots that it serves, one of `hypercache.resp.share`.
+        entry: what every node is asked of the slots that it serves, one of `hypercache.resp.commands.cluster.shard_queries`.
         arguments: its arguments behind the ring's version.
         join: makes one reply of theirs, or says what is to be asked next; there is no error among them.
     """
@@ -118,14 +118,14 @@ class Command(msgspec.Struct):
         answers_later: whether its reply may come by `Session.later` though it is on data.
         runs_script: whether it runs a script: that may take long, and no log may hold it.
         steps: for a command on the whole store, which may take long: does the same as ``function``, others being served between its
-            steps (`hypercache.resp.steps`). None for any other.
+            steps (`hypercache.resp.execution.incremental`). None for any other.
         shares: for a command that is for all slots of a store: what every node is asked of its own ones. None for any other.
         flushes: whether it empties a ``store`` or ``all``, on all nodes.
         cluster_wide: whether it is about what all nodes agree on, so that one may have another answer it.
         wants: returns what every member of the cluster must be able to do before a request runs: the name of a
             `hypercache.wire.Capability`, empty for nothing. What it leaves behind goes to them. None where nothing ever is.
         belongs: the categories that it is in besides those that its flags tell, where they are not its group's (`categories`).
-        categories: all that it is in, of `hypercache.resp.categories`.
+        categories: all that it is in, of `hypercache.resp.metadata.categories`.
         channels: which of its arguments are channels, so that users need a right to them: the first (``publish``), all
             (``subscribe``), or all as patterns (``patterns``); ``leave``: all, and no right is needed. No key is among them then.
         reaches: returns the error line to a user who may not read all keys, where a request reads others than it names; else "".

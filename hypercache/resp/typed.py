@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from hypercache.errors import CommandError
-from hypercache.resp.events import notify
-from hypercache.resp.strings import WRONG_TYPE
+from hypercache.resp.commands.types.strings import WRONG_TYPE
+from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.values import type_of
 
 if TYPE_CHECKING:

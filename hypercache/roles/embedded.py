@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.protocol import Factory, Protocol
 
+from hypercache.client.command_info import Rule, as_bytes
 from hypercache.client.commands import Commands
 from hypercache.client.connection import Argument, Connection
-from hypercache.client.rules import Rule, as_bytes
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError, LinkLostError
 from hypercache.limits import CLIENT_SINGLE_IDLE_COUNT
-from hypercache.roles.checking import faults_of
 from hypercache.roles.node import NodeService
-from hypercache.roles.process import make_time_steady
+from hypercache.roles.process.tuning import make_time_steady
+from hypercache.roles.settings.validation import faults_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from twisted.internet.interfaces import IAddress
 
-    from hypercache.net.clients import ClientFactory
+    from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.resp.session import Session
 
 

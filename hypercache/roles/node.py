@@ -12,32 +12,32 @@ from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.consensus.stores.replaying import Replayer
-from hypercache.discovery import log_plugins
+from hypercache.admin.http import AdminResource, admin_site
+from hypercache.admin.prometheus import Exposition
+from hypercache.changes.apply import Applier
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
 from hypercache.limits import EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, TENDING_PAUSE_SECONDS, TENDING_STEP_SECONDS
-from hypercache.net.admin.exposition import Exposition
-from hypercache.net.admin.http import AdminResource, admin_site
 from hypercache.net.auth.users_file import UsersFile
-from hypercache.net.cluster_door import ClusterDoor
-from hypercache.net.duty import Duty
-from hypercache.net.rest import rest_of
-from hypercache.replication.apply import Applier
+from hypercache.net.reactor.idle import rest_of
+from hypercache.net.reactor.periodic import Duty
+from hypercache.net.resp_server.redis_cluster_port import ClusterDoor
+from hypercache.plugin_loader import log_plugins
+from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp import ServerContext
-from hypercache.roles.agreement import Agreement
-from hypercache.roles.basis import Basis
-from hypercache.roles.door import let_replies_out, make_door, make_server
-from hypercache.roles.figures import NodeFigures, ProcessFigures
-from hypercache.roles.keeping import LocalPersistence
-from hypercache.roles.parting import hand_over
-from hypercache.roles.ports import CLUSTER_CLIENTS
-from hypercache.roles.process import log_of_scripts, report_failure
+from hypercache.roles.base import Basis
+from hypercache.roles.process.step_down import hand_over
+from hypercache.roles.process.tuning import log_of_scripts, report_failure
 from hypercache.roles.role import Role
-from hypercache.roles.sharing import Sharing
-from hypercache.roles.tiering import StorageTier
-from hypercache.storage.loading.loaders import loader_named
-from hypercache.storage.loading.read_through import Loading
+from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
+from hypercache.roles.wiring.consensus import Agreement
+from hypercache.roles.wiring.persistence import LocalPersistence
+from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.roles.wiring.sharding import Sharing
+from hypercache.roles.wiring.stats import NodeFigures, ProcessFigures
+from hypercache.roles.wiring.storage_tier import StorageTier
+from hypercache.storage_tier.loading.loaders import loader_named
+from hypercache.storage_tier.loading.read_through import Loading
 from hypercache.store import EvictionPolicy, Keyspace, built_in_policies, policy_named
 from hypercache.wire import Capability
 
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hypercache.config import Settings
-    from hypercache.roles.peering import Peering
+    from hypercache.roles.wiring.cluster_port import Peering
 
 _log = Logger()
 _SECTIONS = ("resp", "cluster", "admin")

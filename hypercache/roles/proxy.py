@@ -9,18 +9,25 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 
-from hypercache.cluster.follower import Follower
-from hypercache.discovery import log_plugins
+from hypercache.admin.http import AdminResource, admin_site
+from hypercache.admin.prometheus import Exposition
+from hypercache.cluster.observer import Follower
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
-from hypercache.net.admin.exposition import Exposition
-from hypercache.net.admin.http import AdminResource, admin_site
-from hypercache.net.duty import Duty
-from hypercache.roles.basis import Basis
-from hypercache.roles.door import let_replies_out, make_door, make_server
-from hypercache.roles.figures import ProcessFigures, client_figures, command_figures, identity_figures, link_figures, member_figures
-from hypercache.roles.proxying import Proxying
+from hypercache.net.reactor.periodic import Duty
+from hypercache.plugin_loader import log_plugins
+from hypercache.roles.base import Basis
 from hypercache.roles.role import Role
+from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
+from hypercache.roles.wiring.proxy import Proxying
+from hypercache.roles.wiring.stats import (
+    ProcessFigures,
+    client_figures,
+    command_figures,
+    identity_figures,
+    link_figures,
+    member_figures,
+)
 from hypercache.store import Keyspace, built_in_policies
 from hypercache.wire import Capability, NodeType
 

@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from hypercache.net.lean import LeanReactor
-from hypercache.roles.reloading import take_settings
+from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.roles.settings.reload import take_settings
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
-    from hypercache.net.admin.http import AdminResource
-    from hypercache.net.clients import ClientFactory
-    from hypercache.roles.peering import Peering
-    from hypercache.roles.ports import Ports
+    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.ports import Ports
 
 
 class Role(Service):

@@ -11,22 +11,22 @@ from twisted.internet.defer import Deferred, ensureDeferred, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
-from hypercache.cluster.follower import Follower
-from hypercache.discovery import log_plugins
+from hypercache.admin.http import AdminResource, admin_site
+from hypercache.admin.prometheus import Exposition
+from hypercache.cluster.observer import Follower
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
-from hypercache.net.admin.exposition import Exposition
-from hypercache.net.admin.http import AdminResource, admin_site
-from hypercache.net.duty import Duty
-from hypercache.net.outage import Outage
-from hypercache.replicas.replicate_handler import ReplicateHandler
-from hypercache.roles.basis import Basis
-from hypercache.roles.figures import identity_figures, link_figures
-from hypercache.roles.process import too_slow
+from hypercache.net.outage_log import Outage
+from hypercache.net.reactor.periodic import Duty
+from hypercache.plugin_loader import log_plugins
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.roles.base import Basis
+from hypercache.roles.process.tuning import too_slow
 from hypercache.roles.role import Role
-from hypercache.storage.backends import backend_named
-from hypercache.storage.intake import Intake
-from hypercache.storage.serving import Serving
+from hypercache.roles.wiring.stats import identity_figures, link_figures
+from hypercache.storage_tier.backends.registry import backend_named
+from hypercache.storage_tier.server.reads import Serving
+from hypercache.storage_tier.server.writes import Intake
 from hypercache.store import Keyspace
 from hypercache.wire import NodeType
 

@@ -1,4 +1,4 @@
-"""Commands of many connections that one node is sent in one message (`hypercache/core/forwarding.pxi` gathers them).
+"""Commands of many connections that one node is sent in one message (`hypercache/core/engine/forwarding.pxi` gathers them).
 
 Short bundles over a link that is known, and replies without an error, never get here.
 What is no plain reply is seen to one by one, as `hypercache.routing.forwarding` does it.

@@ -10,11 +10,11 @@ from zope.interface import implementer
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
-from hypercache.resp import near as nearness
-from hypercache.resp import share as shares
-from hypercache.resp.scanning import fitting
+from hypercache.resp.commands.cluster import near_get as nearness
+from hypercache.resp.commands.cluster import shard_queries as shares
+from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
-from hypercache.routing.reply_room import ReplyRoom
+from hypercache.routing.reply_budget import ReplyRoom
 from hypercache.wire import ErrorCode
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
@@ -23,8 +23,8 @@ from hypercache.wire.messages import Command, CommandReply, GenericError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.net.link import PeerLink
-    from hypercache.net.peer import PeerContext
+    from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp import ServerContext
     from hypercache.resp.contracts import StoreLike
 

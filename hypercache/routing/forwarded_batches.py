@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import request_parts
-from hypercache.resp.scanning import are_replies, split_replies
+from hypercache.resp.reply_scanner import are_replies, split_replies
 from hypercache.ring import NOBODY
 from hypercache.routing.forwarding import Piece
 from hypercache.slots import BRACE, SLOT_MASK, slot_of

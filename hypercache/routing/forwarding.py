@@ -25,12 +25,12 @@ from hypercache.limits import (
     FORWARDS_MAX_COUNT,
     KEPT_VALUE_MIN_BYTES,
 )
-from hypercache.net.retrying import RETRYABLE_CODES
-from hypercache.resp.calling import INTERNAL_ERROR
-from hypercache.resp.on_behalf import as_user
+from hypercache.net.peers.retry import RETRYABLE_CODES
+from hypercache.resp.execution.call import INTERNAL_ERROR
+from hypercache.resp.execution.local_run import NOT_YET
+from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.replies import Pieces, error, request_parts
-from hypercache.resp.running import NOT_YET
-from hypercache.resp.scanning import NO_ROOM, split_replies, whole_replies
+from hypercache.resp.reply_scanner import NO_ROOM, split_replies, whole_replies
 from hypercache.resp.table import Command
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
@@ -40,7 +40,7 @@ from hypercache.wire.extension import TraceLoopError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
@@ -231,7 +231,7 @@ class Forwarding:
             self.sent += count
 
     def keeps(self, session: Session, count: int, size: int) -> bool:
-        """Say whether writes are so long that their values are not to come back (`hypercache.net.kept_commands`)."""
+        """Say whether writes are so long that their values are not to come back (`hypercache.net.peers.value_references`)."""
         return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
 
     def way_to(self, node: int) -> PeerLink | None:

@@ -14,28 +14,28 @@ from hypercache.limits import (
     FORWARD_WAIT_SHARE,
     REDIRECT_DELAY_SECONDS,
 )
-from hypercache.replicas.quorum.guard import bounded
+from hypercache.replication.quorum.guard import bounded
+from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.placement import CROSS_SLOT, are_whole, join, key_places, may_split, only_slot, split
 from hypercache.resp.replies import error
-from hypercache.resp.running import run_here
 from hypercache.resp.session import REPLY_ON
 from hypercache.resp.table import Part
 from hypercache.ring import NOBODY
 from hypercache.routing.bundles import Bundles
-from hypercache.routing.everywhere import Everywhere
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import MOVED, Forwarding, Piece, refuse
+from hypercache.routing.scatter_gather import Everywhere
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import Protocol
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.replicas.handover import Handover
-    from hypercache.replicas.quorum.store import QuorumStore
-    from hypercache.replicas.quorum.stores import QuorumStores
+    from hypercache.replication.quorum.manager import QuorumStores
+    from hypercache.replication.quorum.store import QuorumStore
+    from hypercache.replication.sync.handover import Handover
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     Done = Callable[[list[bytes] | bytes], None]
 
     class Ring(Protocol):
-        """Who acts for each slot; `hypercache.net.ring_view.RingView` knows."""
+        """Who acts for each slot; `hypercache.replication.ring_view.RingView` knows."""
 
         @property
         def view(self) -> View:

@@ -339,7 +339,7 @@ class Replica:
             self._tombstones.discard(slot_of(key), key)
 
     def _watch_parts(self, key: bytes, value: Any) -> None:
-        """Take note of a value that is no string (`hypercache.store.parts`)."""
+        """Take note of a value that is no string (`hypercache.store.field_expiry`)."""
 
     def _bury(self, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         self.table.delete(key)

@@ -1,8 +1,8 @@
 """A named store: bytes under bytes, with deadlines, memory accounting and eviction.
 
 `hypercache.store.table` holds the records, `hypercache.store.replica` has what is done with changes from other nodes,
-`hypercache.store.versioned` what stores do that keep version vectors, `hypercache.store.upkeep` what goes on in the background
-and when memory is full, `hypercache.store.parts` what becomes of values parts of which expire.
+`hypercache.store.versioned` what stores do that keep version vectors, `hypercache.store.maintenance` what goes on in the background
+and when memory is full, `hypercache.store.field_expiry` what becomes of values parts of which expire.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from hypercache.limits import (
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
+from hypercache.store.field_expiry import Parted
 from hypercache.store.histories import Histories
 from hypercache.store.operation_log import OperationLog
-from hypercache.store.parts import Parted
 from hypercache.store.replica import held_by_table
 from hypercache.store.table import TICK_MS
 from hypercache.store.tombstones import Tombstones
@@ -126,7 +126,7 @@ class Store(Parted):
         lapsed: the keys that have expired, or that a log has changed, for clients that have read them; None where nobody wants to
             know, or where more has changed than keys can say.
         level: what the store promises of a write: `async`, `quorum` or `raft`.
-        arbiter: decides between writes that knew nothing of each other (`hypercache.replication.merging`): such a store keeps
+        arbiter: decides between writes that knew nothing of each other (`hypercache.changes.merge`): such a store keeps
             vectors. None where the later stamp wins.
         replicas: how many nodes hold each key; 0 for the node's setting.
         created: the entry of the control plane that made it: another store of its name has another; 0 for one that is always there.
@@ -455,7 +455,7 @@ class Store(Parted):
             deadline: Unix milliseconds; 0 for none.
             stamp: the change's stamp.
             follows: the stamp of the record that was changed.
-            replay: runs them on a value (`hypercache.consensus.stores.replaying.Replayer.replay`).
+            replay: runs them on a value (`hypercache.raft_stores.command_replay.Replayer.replay`).
 
         Returns:
             True where it was taken, False where what is held here is later, None where the whole must be had: the record that it

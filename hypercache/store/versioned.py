@@ -1,6 +1,6 @@
 """What a store that keeps version vectors does with its records: it tells what they have seen, and takes what was decided on.
 
-`hypercache.replication.merging` compares what comes with what is held.
+`hypercache.changes.merge` compares what comes with what is held.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Versioned(Replica):
     def apply_version(
         self, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
     ) -> None:
-        """Replace what is held of a key by a later version that it was compared with (`hypercache.replication.merging`).
+        """Replace what is held of a key by a later version that it was compared with (`hypercache.changes.merge`).
 
         ``value`` is None for a deletion. An expired version leaves a tombstone. ``vector`` maps node ids to the clocks of their
         last writes that it has seen. ``relay`` tells the other nodes that hold the slot.

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
-from hypercache.testing.dataplane import DATAPLANE_SECONDS, simulate_data
-from hypercache.testing.seeds import run_seeds
-from hypercache.testing.simulation import SimulationError, simulate
+from hypercache.testing.quorum.simulation import DATAPLANE_SECONDS, simulate_data
+from hypercache.testing.raft.simulation import SimulationError, simulate
+from hypercache.testing.sim.seeds import run_seeds
 
 _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
     "group": (simulate, 60.0),

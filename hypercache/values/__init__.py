@@ -1,10 +1,10 @@
 """What may lie under a key: each type in a module of its own, which registers it."""
 
-from hypercache.values.dwindling import dwindles
 from hypercache.values.expiring_hashes import EXPIRING_HASH
 from hypercache.values.hashes import HASH
-from hypercache.values.kinds import Encoded, ValueType, compacted, decoded, encoded, measured, register, type_coded, type_of
+from hypercache.values.lazy_free import dwindles
 from hypercache.values.lists import LIST
+from hypercache.values.registry import Encoded, ValueType, compacted, decoded, encoded, measured, register, type_coded, type_of
 from hypercache.values.sets import SET
 from hypercache.values.sorted_sets import SORTED_SET
 from hypercache.values.streams import STREAM

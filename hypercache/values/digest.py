@@ -6,8 +6,8 @@ from hashlib import sha1
 from typing import Any, Final
 
 from hypercache.values.hashes import Hash
-from hypercache.values.kinds import type_of
 from hypercache.values.lists import List
+from hypercache.values.registry import type_of
 from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.streams import Stream

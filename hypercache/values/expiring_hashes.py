@@ -13,8 +13,8 @@ from sortedcontainers import SortedList
 
 from hypercache.errors import MalformedMessageError
 from hypercache.values.hashes import HASH, Hash
-from hypercache.values.kinds import Parts, ValueType, register
 from hypercache.values.members import Members
+from hypercache.values.registry import Parts, ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

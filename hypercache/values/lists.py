@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.values.kinds import ValueType, register
 from hypercache.values.members import bytes_cost, cost_of
+from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

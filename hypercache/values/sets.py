@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.values.kinds import ValueType, register
 from hypercache.values.members import Members, bytes_cost, cost_of
+from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.values.packing import Packing
+    from hypercache.values.encoding_limits import Packing
 
 _EMPTY_BYTES: Final = 300
 _PLACE_BYTES: Final = 60

@@ -12,13 +12,13 @@ import msgspec
 from sortedcontainers import SortedList
 
 from hypercache.errors import MalformedMessageError
-from hypercache.values.kinds import ValueType, register
 from hypercache.values.members import Members, bytes_cost, cost_of
+from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.values.packing import Packing
+    from hypercache.values.encoding_limits import Packing
 
 _EMPTY_BYTES: Final = 900
 _ROW_MAX_COUNT: Final = 512

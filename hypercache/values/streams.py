@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.values.kinds import ValueType, register
 from hypercache.values.members import bytes_cost
+from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from hypercache.values.packing import Packing
+    from hypercache.values.encoding_limits import Packing
 
 _Held = TypeVar("_Held")
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 
-from hypercache.values.kinds import ValueType, register
+from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
-    from hypercache.values.packing import Packing
+    from hypercache.values.encoding_limits import Packing
 
 _INT64_MAX_BYTES: Final = 20
 _EMBEDDED_MAX_BYTES: Final = 44

@@ -2,7 +2,7 @@
 
 A Seal frame stands before the frames that it covers, and these stay as they are: once it is verified, they are read like those of a
 link without signatures. The signature is AES-GMAC's (NIST SP 800-38D), which takes a fifth of the time of an HMAC-SHA256.
-`hypercache/core/seals.pxi` has the same for sockets that compiled code serves.
+`hypercache/core/peers/seals.pxi` has the same for sockets that compiled code serves.
 """
 
 from __future__ import annotations

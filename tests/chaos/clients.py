@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 
-from hypercache.testing.histories import History, Operation, Outcome
+from hypercache.testing.checker.histories import History, Operation, Outcome
 from tests.chaos.cluster import eventually
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from hypercache.testing.histories import Call
+    from hypercache.testing.checker.histories import Call
 
 CERTAINLY_NOT: Final = ("CLUSTERDOWN", "BUSY", "LOADING")
 """How errors begin that mean that the command was not carried out, and will not be."""

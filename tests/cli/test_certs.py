@@ -22,7 +22,7 @@ from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import Authority, Issued, make_authority
-from hypercache.net.tls import port_tls
+from hypercache.net.tls.port import port_tls
 
 DAY = datetime.timedelta(days=1)
 YEAR_2030 = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC).timestamp()

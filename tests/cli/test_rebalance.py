@@ -9,13 +9,13 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hypercache.cli import main
-from hypercache.control.commands import BeginPlan, EndPlan
-from hypercache.control.duties_ring import PlanProgress
-from hypercache.control.plans import PlanData, encode_plan
-from hypercache.control.report import GroupStatus, status_report
-from hypercache.control.state import RingMember
+from hypercache.cluster_state.commands import BeginPlan, EndPlan
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.cluster_state.ring_actions import PlanProgress
+from hypercache.cluster_state.state import RingMember
 from tests.cli.test_status import serving
-from tests.control.plane import founded
+from tests.cluster_state.plane import founded
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,15 +14,15 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hypercache.cli import main
-from hypercache.control.commands import BeginPlan, CreateStore, SetMemberState
-from hypercache.control.duties_ring import PlanProgress
-from hypercache.control.plans import PlanData, encode_plan
-from hypercache.control.report import GroupStatus, status_report
-from hypercache.control.state import MemberState, RingMember
+from hypercache.cluster_state.commands import BeginPlan, CreateStore, SetMemberState
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.cluster_state.ring_actions import PlanProgress
+from hypercache.cluster_state.state import MemberState, RingMember
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import Authority, make_authority
+from tests.cluster_state.plane import founded, node
 from tests.conftest import free_port
-from tests.control.plane import founded, node
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

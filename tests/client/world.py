@@ -16,7 +16,7 @@ from hypercache.client import client as module
 from hypercache.client.connection import Connection
 from hypercache.errors import UnreachableError
 from hypercache.resp import built_in_commands
-from hypercache.resp.commands import command_info
+from hypercache.resp.commands.server.command import command_info
 from hypercache.resp.replies import array, bulk, error, integer
 
 if TYPE_CHECKING:

@@ -11,40 +11,40 @@ from twisted.internet.error import ConnectionDone, ConnectionLost, ConnectionRef
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from hypercache.changes.apply import Applier
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.dialer import Dialer
-from hypercache.cluster.follower import Follower
 from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
 from hypercache.cluster.members import NodeFacts
 from hypercache.cluster.membership import Membership
+from hypercache.cluster.observer import Follower
+from hypercache.cluster_state.commands import decode_outcome, proposal
+from hypercache.cluster_state.machine import ControlMachine
 from hypercache.config import ReplicationSettings, load_settings
-from hypercache.consensus.stores.machine import ClusterMachine
-from hypercache.consensus.stores.stores import RaftStores
-from hypercache.control.commands import decode_outcome, proposal
-from hypercache.control.machine import ControlMachine
 from hypercache.errors import HyperCacheError
 from hypercache.net.auth.none import NoAuthProvider
 from hypercache.net.heartbeat_handler import HeartbeatHandler
 from hypercache.net.metrics import MessageMetrics
-from hypercache.net.peer import LinkSettings, PeerFactory
-from hypercache.net.router import Router
-from hypercache.persist.disk import DirectoryDisk
-from hypercache.persist.identity import Identity
-from hypercache.replicas.replication import Replication
-from hypercache.replication.apply import Applier
+from hypercache.net.peers.factory import LinkSettings, PeerFactory
+from hypercache.net.peers.handler_registry import Router
+from hypercache.persistence.disk import DirectoryDisk
+from hypercache.persistence.identity import Identity
+from hypercache.raft_stores.machine import ClusterMachine
+from hypercache.raft_stores.stores import RaftStores
+from hypercache.replication.service import Replication
 from hypercache.ring import RingMember, SlotTable, View
 from hypercache.store import Keyspace
 from hypercache.wire import Decoder, NodeType
 from hypercache.wire.messages import SCHEMA
-from tests.consensus.drivers import HeldJournal
+from tests.raft_driver.drivers import HeldJournal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from hypercache.control.state import ControlState
-    from hypercache.net.link import PeerLink
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.store import Store
 
 LATENCY_SECONDS = 0.001

@@ -9,21 +9,21 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster.plan_reports import nothing_gained
 from hypercache.cluster.reconciler import Reconciler, holds_nothing
-from hypercache.consensus.driver import Consensus, ConsensusLimits
-from hypercache.control.commands import AddMember, FoundCluster, Outcome, decode_outcome, proposal
-from hypercache.control.duties import Policy
-from hypercache.control.entries import decided, split_entry
-from hypercache.control.machine import ControlMachine
+from hypercache.cluster_state.commands import AddMember, FoundCluster, Outcome, decode_outcome, proposal
+from hypercache.cluster_state.entries import decided, split_entry
+from hypercache.cluster_state.leader_actions import Policy
+from hypercache.cluster_state.machine import ControlMachine
 from hypercache.limits import VNODES_COUNT
 from hypercache.raft import Configuration, Options, Raft, SnapshotMeta
+from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.wire.messages import PlanReport, Suspicion
-from tests.consensus.drivers import Disk, HeldJournal
+from tests.raft_driver.drivers import Disk, HeldJournal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hypercache.control.commands import Command
-    from hypercache.control.state import ControlState, MemberState
+    from hypercache.cluster_state.commands import Command
+    from hypercache.cluster_state.state import ControlState, MemberState
     from hypercache.raft import Outbound
     from hypercache.wire.schema import Message
 

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster.heartbeats import Heartbeats, cpu_load
 from hypercache.limits import REST_HEARTBEATS_COUNT
-from hypercache.net.rest import Rest
+from hypercache.net.reactor.idle import Rest
 
 
 def test_a_heartbeat_needs_no_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,9 +9,9 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster.handlers import plan_handler
 from hypercache.cluster.plan_reports import PlanReports
-from hypercache.control.duties_ring import PlanProgress
-from hypercache.control.plans import PlanData, encode_plan
-from hypercache.control.state import ControlState, Member, Plan, RingMember
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.ring_actions import PlanProgress
+from hypercache.cluster_state.state import ControlState, Member, Plan, RingMember
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import PlanReport
 from tests.cluster.reconcilers import BEAT_SECONDS

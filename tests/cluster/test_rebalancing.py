@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.control.commands import AddMember, Code, SetMemberState, SetWeight
-from hypercache.control.plans import target_of
-from hypercache.control.state import MemberState
+from hypercache.cluster_state.commands import AddMember, Code, SetMemberState, SetWeight
+from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.state import MemberState
 from hypercache.limits import VNODES_COUNT
 from tests.cluster.reconcilers import OUT_SECONDS, Net, Node
 
 if TYPE_CHECKING:
-    from hypercache.control.state import ControlState
+    from hypercache.cluster_state.state import ControlState
 
 UP, DOWN, LEAVING = MemberState.UP, MemberState.DOWN, MemberState.LEAVING
 

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, globalLogPublisher
 
 from hypercache.cluster.reconciler import Reconciler
-from hypercache.control.commands import (
+from hypercache.cluster_state.commands import (
     AddMember,
     Code,
     Command,
@@ -21,11 +21,11 @@ from hypercache.control.commands import (
     UpdateMember,
     decode_command,
 )
-from hypercache.control.entries import split_entry
-from hypercache.control.state import ControlState, Member, MemberState
+from hypercache.cluster_state.entries import split_entry
+from hypercache.cluster_state.state import ControlState, Member, MemberState
 from hypercache.errors import OutcomeUnknownError
 from hypercache.limits import VNODES_COUNT
-from hypercache.net.told_handler import ToldHandler
+from hypercache.net.peers.handlers import ToldHandler
 from hypercache.raft import Configuration, Options, ProgressState, Raft, SnapshotMeta, State
 from hypercache.wire.messages import SuspectedNode, Suspicion
 from tests.cluster.reconcilers import BEAT_SECONDS, CLUSTER, OUT_SECONDS, Net, Node

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from hypercache.control.plans import PlanData, encode_plan
-from hypercache.control.state import (
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.state import (
     ControlState,
     Level,
     Member,
@@ -18,7 +18,7 @@ from hypercache.control.state import (
     RingMember,
     StoreDefinition,
 )
-from hypercache.net.ring_view import RingView
+from hypercache.replication.ring_view import RingView
 from hypercache.ring import NOBODY, SlotTable, View
 from hypercache.slots import SLOTS
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED
-from hypercache.resp.channels import CHANNEL, PATTERN, SHARD, Channels
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, Channels
 
 if not COMPILED:
     pytest.skip("there is no compiled core", allow_module_level=True)

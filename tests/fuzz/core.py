@@ -66,7 +66,7 @@ def load(path: str) -> None:
 def requests() -> Callable[[bytes], None]:
     """Read any bytes as requests, in pieces of a length that the second one says, on a node that the first one chooses."""
     from tests.resp.exchange import EngineClient
-    from tests.resp.test_engines_alike import prepared
+    from tests.resp.execution.test_engine_parity import prepared
 
     def run(data: bytes) -> None:
         if len(data) < 2:
@@ -88,7 +88,7 @@ def requests() -> Callable[[bytes], None]:
 def pipelines() -> Callable[[bytes], None]:
     """Compare both engines."""
     from tests.resp.exchange import EngineClient
-    from tests.resp.test_engines_alike import COLLECTION_FORMS, FAMILY_FORMS, PythonClient, exchange, prepared
+    from tests.resp.execution.test_engine_parity import COLLECTION_FORMS, FAMILY_FORMS, PythonClient, exchange, prepared
 
     def run(data: bytes) -> None:
         python, compiled = (prepared(kind, random.Random(data[0] if data else 0)) for kind in (PythonClient, EngineClient))
@@ -105,7 +105,7 @@ def pipelines() -> Callable[[bytes], None]:
 
 def tables() -> Callable[[bytes], None]:
     """Compare both tables."""
-    from tests.core.test_tables_alike import DEEDS, Pair
+    from tests.core.test_table_parity import DEEDS, Pair
 
     def run(data: bytes) -> None:
         luck = Luck(data)
@@ -144,9 +144,9 @@ def messages() -> Callable[[bytes], None]:
 def links() -> Callable[[bytes], None]:
     """Have a member's link take frames with sound checksums; each has its type and its length in two bytes before it."""
     from hypercache.wire.header import frame
-    from tests.consensus.test_links_taken import Member
-    from tests.net.test_taking import Served
-    from tests.replicas.test_taken_records import Replica
+    from tests.net.peers.test_fast_path import Served
+    from tests.raft_driver.test_links_fast_path import Member
+    from tests.replication.stream.test_change_receiver import Replica
 
     def run(data: bytes) -> None:
         frames, at = b"", 2

@@ -17,13 +17,13 @@ from hypercache.core import COMPILED, REASON
 from hypercache.wire import SCHEMA, Extension
 from hypercache.wire.extension import encode_extended
 from tests.conftest import program
-from tests.consensus.test_links_taken import APPEND
-from tests.net.test_taking import command
+from tests.net.peers.test_fast_path import command
 from tests.plugins.conftest import ROOT
-from tests.replicas.test_taken_records import record, run
+from tests.raft_driver.test_links_fast_path import APPEND
+from tests.replication.stream.test_change_receiver import record, run
 from tests.resp import exchange
 from tests.resp.data_commands import COMMANDS
-from tests.resp.test_engines_alike import FAULTS, ODD
+from tests.resp.execution.test_engine_parity import FAULTS, ODD
 
 SECONDS = 20
 LONG_SECONDS = 300

@@ -7,7 +7,7 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.logger import capturedLogs
 
-from hypercache.net.lean import LeanReactor
+from hypercache.net.reactor.epoll import LeanReactor
 from tests.net.sockets import Doors
 
 if TYPE_CHECKING:

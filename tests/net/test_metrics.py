@@ -8,15 +8,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hypercache.errors import LinkLostError
-from hypercache.net.exchanges import Exchanges
-from hypercache.net.latency import PERCENTILES, Latency
-from hypercache.net.lifecycle import LinkState
+from hypercache.net.histogram import PERCENTILES, Latency
 from hypercache.net.metrics import LINK_COUNTERS, LinkCounters, MessageMetrics, Meter, links_by_state
+from hypercache.net.peers.lifecycle import LinkState
+from hypercache.net.peers.pending_requests import Exchanges
 from hypercache.wire import Capability, Extension, encode_extended
 from hypercache.wire.extension import request_head
 from hypercache.wire.header import frame
 from hypercache.wire.messages import SCHEMA, GenericError, Heartbeat, HeartbeatResponse, ReplicateData, VoteRequest
-from tests.net.peers import DONE, MAX_FRAME, Handler, beat, linked, peer_factory, write
+from tests.net.peers.stubs import DONE, MAX_FRAME, Handler, beat, linked, peer_factory, write
 
 if TYPE_CHECKING:
     from hypercache.wire import Message

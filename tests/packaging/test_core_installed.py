@@ -74,7 +74,7 @@ def test_a_wheel_holds_the_core_for_this_python_and_machine(environment: Environ
 def test_a_source_archive_is_compiled_where_it_is_installed(environment: Environment, tmp_path: Path) -> None:
     sources = copy_sources(tmp_path / "sources")
     # Of two lines, it is sooner compiled; that an archive holds all of the real one has a test in test_archives.py.
-    for path in (sources / CORE).glob("*.p[xy][ix]"):
+    for path in (sources / CORE).rglob("*.p[xy][ix]"):
         path.unlink()
     (sources / CORE / "_compiled.pyx").write_text('include "number.pxi"\n')
     (sources / CORE / "number.pxi").write_text("NUMBER = 1\n")

@@ -15,8 +15,8 @@ from twisted.internet.testing import MemoryReactorClock
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.tracing.spans import make_exporter
-from hypercache.storage.postgres_backend import PostgresBackendFactory
-from hypercache.storage.redis_backend import RedisBackendFactory
+from hypercache.storage_tier.backends.postgres_backend import PostgresBackendFactory
+from hypercache.storage_tier.backends.redis_backend import RedisBackendFactory
 from tests.conftest import BUILD_SECONDS
 from tests.packaging.checkouts import copy_sources
 from tests.packaging.test_core_installed import Environment

@@ -50,17 +50,17 @@ def test_the_lowest_allowed_versions_work_together(tmp_path: Path) -> None:
     pip = [sys.executable, "-m", "pip", "--python", environment.python, "--disable-pip-version-check", "install", "--quiet"]
     subprocess.run([*pip, "--ignore-installed", *lowest], check=True, timeout=900)
     which = [
-        "tests/net/admin",
+        "tests/admin",
         "tests/net/auth",
         "tests/net/layers",
-        "tests/net/test_tls_doors.py",
+        "tests/net/tls/test_client_and_admin_ports.py",
         "tests/net/tracing",
         "tests/cli",
     ]
     which += [
-        "tests/storage/test_storage_write_behind.py",
-        "tests/storage/test_storage_backends.py",
-        "tests/persist/test_snapshots.py",
+        "tests/storage_tier/write_behind/test_service.py",
+        "tests/storage_tier/backends/test_contract.py",
+        "tests/persistence/raft/test_snapshots.py",
     ]
     command = [environment.python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not trial", *which]
     path = f"{environment.directory / 'bin'}{os.pathsep}{os.environ['PATH']}"

@@ -11,9 +11,9 @@ from twisted.plugin import getPlugins
 
 import hypercache.plugins
 from hypercache.config import PluginSettings
-from hypercache.discovery import load_plugins
 from hypercache.errors import PluginError, SchemaError
 from hypercache.interfaces import IEvictionPolicy, IRESPCommand
+from hypercache.plugin_loader import load_plugins
 from hypercache.resp import built_in_commands
 from hypercache.wire import SCHEMA, Message
 from hypercache.wire.kinds import Part, count, entries, u8
@@ -361,7 +361,7 @@ def test_one_object_under_two_names_is_one_plugin(plugin_module: Callable[..., P
 
 
 def test_commands_of_hypercache_that_a_plugin_imports_are_no_plugins(plugin_module: Callable[..., Path]) -> None:
-    plugin_module("a", "    from hypercache.resp.strings import get\n" + command("test.x"))
+    plugin_module("a", "    from hypercache.resp.commands.types.strings import get\n" + command("test.x"))
     plugins = load_plugins(PluginSettings())
     assert [each.name for each in plugins.found] == ["test.x"]
     assert not plugins.failed

@@ -14,14 +14,14 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from hypercache import Node
+from hypercache.changes.version_vectors import Version
 from hypercache.config import PluginSettings, SecuritySettings, Settings
-from hypercache.discovery import load_plugins
 from hypercache.errors import AuthenticationError, CommandError, ConfigurationError
 from hypercache.interfaces import IAuthentication, IAuthProvider, IConflictResolver, IFrameLayer, ILoader, IMessageHandler
 from hypercache.net.auth.handshake import CertificateIdentity, Handshake
 from hypercache.net.layers.stack import LinkView, RefusedFrame, Stack
-from hypercache.replication.vectors import Version
-from hypercache.storage.loading.read_through import Loaded
+from hypercache.plugin_loader import load_plugins
+from hypercache.storage_tier.loading.read_through import Loaded
 from hypercache.store import Candidate
 from hypercache.wire.messages import Hello, HelloReply
 from hypercache_echo.greeter import Greeter

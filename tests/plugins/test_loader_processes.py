@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import NodeProcess, wait_until
 from tests.plugins.conftest import EXAMPLE
-from tests.storage.tiers import Tier, client_of, figure, forget, is_brought, reads, wait_for_members
+from tests.storage_tier.tiers import Tier, client_of, figure, forget, is_brought, reads, wait_for_members
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

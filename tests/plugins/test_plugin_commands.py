@@ -9,18 +9,18 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.config import LoadingSettings
+from hypercache.resp.commands.cluster.shard_queries import share_keys
 from hypercache.resp.placement import Shares, added
 from hypercache.resp.replies import OK, bulk, integer, nil
-from hypercache.resp.scanning import elements
-from hypercache.resp.share import share_keys
+from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import EVERYWHERE, Command, Needs, command
 from hypercache.slots import SLOTS
-from hypercache.storage.loading.read_through import Loading
+from hypercache.storage_tier.loading.read_through import Loading
 from hypercache.wire.messages import CommandReply
 from tests.resp.exchange import NOW_MS, EngineClient, request
 from tests.routing.routes import Net
 from tests.routing.test_forwarding_hostile import handled
-from tests.storage.loading.test_loading import Origin
+from tests.storage_tier.loading.test_loading import Origin
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -11,11 +11,11 @@ from twisted.logger import ILogObserver, globalLogPublisher
 from zope.interface import implementer
 
 from hypercache.config import PluginSettings, Settings
-from hypercache.discovery import Plugins, plugin_handlers
 from hypercache.errors import PluginError
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.router import Router
+from hypercache.net.peers.handler_registry import Router
 from hypercache.net.schema_handler import SchemaHandler
+from hypercache.plugin_loader import Plugins, plugin_handlers
 from hypercache.wire import SCHEMA, Message
 from hypercache.wire.kinds import Part, u8
 from hypercache.wire.messages import GenericError, SchemaRequest, SchemaResponse

@@ -9,11 +9,11 @@ from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 from zope.interface.verify import verifyObject
 
-from hypercache.discovery.loading import Plugins
-from hypercache.discovery.stopwatch import Stopwatch
+from hypercache.changes.version_vectors import LaterStamp, Version
 from hypercache.interfaces import IConflictResolver, IEvictionPolicy
 from hypercache.limits import PLUGIN_SLOW_SECONDS, REPORTS_SECONDS
-from hypercache.replication.vectors import LaterStamp, Version
+from hypercache.plugin_loader.loading import Plugins
+from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.resp.table import command
 from hypercache.store import built_in_policies
 
@@ -26,7 +26,7 @@ def warnings() -> Iterator[list[str]]:
     found: list[str] = []
 
     def observe(event: Any) -> None:
-        if event["log_namespace"] == "hypercache.discovery.stopwatch":
+        if event["log_namespace"] == "hypercache.plugin_loader.stopwatch":
             found.append(event["log_format"].format(**event))
 
     globalLogPublisher.addObserver(observe)  # type: ignore[arg-type]

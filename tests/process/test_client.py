@@ -18,7 +18,7 @@ from hypercache.client import Client
 from hypercache.errors import CommandError, ConflictError, LinkLostError, UnreachableError
 from tests.certificates import TestAuthority
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
-from tests.storage.servers import redis_cluster
+from tests.storage_tier.servers import redis_cluster
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator

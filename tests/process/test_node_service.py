@@ -224,7 +224,7 @@ class Loading(NodeProcess):
     script = """
 from twisted.internet.defer import Deferred
 from twisted.scripts.twistd import run
-from hypercache.roles.keeping import LocalPersistence
+from hypercache.roles.wiring.persistence import LocalPersistence
 LocalPersistence.start = lambda self: Deferred()
 run()"""
     twistd = (sys.executable, "-c", script)

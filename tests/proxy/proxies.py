@@ -5,17 +5,17 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
+from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.tracking import TrackedElsewhere
 from hypercache.limits import MAX_FRAME_BYTES
 from hypercache.proxy.any_node import AnyNode
-from hypercache.proxy.breakers import Breakers
-from hypercache.proxy.copy_choice import Budget, CopyChoice, ReadPolicies, Speeds
-from hypercache.proxy.near_cache import NearCache
-from hypercache.proxy.near_push import NearPusher
+from hypercache.proxy.circuit_breaker import Breakers
+from hypercache.proxy.near_cache.cache import NearCache
+from hypercache.proxy.near_cache.invalidator import NearPusher
 from hypercache.proxy.reads import ReadMeans
 from hypercache.proxy.recent_keys import RecentKeys
+from hypercache.proxy.replica_choice import Budget, CopyChoice, ReadPolicies, Speeds
 from hypercache.proxy.router import ProxyRouter
-from hypercache.replication.changes import Changes
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.ring import View
 from hypercache.routing.command_handler import CommandHandler

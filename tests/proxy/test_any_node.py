@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypercache.cluster.follower import Follower
-from hypercache.control.state import ControlState, Level, Member, MemberState, NodeKind, StoreDefinition
+from hypercache.cluster.observer import Follower
+from hypercache.cluster_state.state import ControlState, Level, Member, MemberState, NodeKind, StoreDefinition
 from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.any_node import AnyNode

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import MalformedMessageError
-from hypercache.proxy.near_cache import NearReply
+from hypercache.proxy.near_cache.cache import NearReply
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.slots import slot_of
 from tests.proxy.proxies import Proxy
@@ -289,7 +289,7 @@ def test_a_node_remembers_a_bounded_number_of_keys_and_has_the_oldest_forgotten(
 
 
 def test_a_proxy_that_does_not_read_is_told_of_the_whole_store_when_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.proxy.near_push.NEAR_PENDING_MAX_COUNT", 3)
+    monkeypatch.setattr("hypercache.proxy.near_cache.invalidator.NEAR_PENDING_MAX_COUNT", 3)
     net, proxy, _ = kept()
     client = proxy.client()
     keys = [net.key_of(2, number) for number in range(6)]

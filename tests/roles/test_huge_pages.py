@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hypercache.limits import MIB
-from hypercache.roles import huge_pages
-from hypercache.roles.huge_pages import dense_pages, use_huge_pages
+from hypercache.roles.process import huge_pages
+from hypercache.roles.process.huge_pages import dense_pages, use_huge_pages
 
 if TYPE_CHECKING:
     import pytest

@@ -1,4 +1,4 @@
-from hypercache.roles.basis import default_name
+from hypercache.roles.base import default_name
 
 
 def test_nodes_without_a_name_are_told_apart_by_their_ids():

@@ -11,10 +11,10 @@ import pytest
 from hypercache.config import load_settings
 from hypercache.errors import CommandError
 from hypercache.resp.parameters import Parameters
-from hypercache.roles.door import client_limits
-from hypercache.roles.parameters import node_parameters
+from hypercache.roles.settings.parameters import node_parameters
+from hypercache.roles.wiring.client_port import client_limits
 from hypercache.store import Keyspace, built_in_policies
-from hypercache.values.packing import Packing
+from hypercache.values.encoding_limits import Packing
 
 
 @pytest.fixture

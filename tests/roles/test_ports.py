@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address
-from hypercache.roles.ports import CLUSTER_CLIENTS, Ports
+from hypercache.roles.wiring.ports import CLUSTER_CLIENTS, Ports
 
 
 def told_to_clients(*overrides: str) -> str:

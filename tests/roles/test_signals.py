@@ -10,7 +10,7 @@ import pytest
 PROGRAM = """
 import os, signal
 from twisted.internet import reactor
-from hypercache.roles.signals import hold_signals, take_signals
+from hypercache.roles.process.signals import hold_signals, take_signals
 
 # What was started in the background ignores it.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -69,7 +69,7 @@ class Wire:
         self.line = None
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
-        """Send a request, as `hypercache.net.link.PeerLink.ask` does."""
+        """Send a request, as `hypercache.net.peers.protocol.PeerLink.ask` does."""
         self.frames.append(message)
         # What travels in parts arrives later than what leaves just behind it.
         parts = 1 + len(getattr(message, "commands", b"")) // FORWARD_BATCH_BYTES

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution.blocking import Waiting
 from hypercache.resp.replies import bulks
-from hypercache.resp.waiting import Waiting
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
 from tests.routing.routes import LATENCY_SECONDS, Context, Net
@@ -17,7 +17,7 @@ from tests.routing.routes import LATENCY_SECONDS, Context, Net
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hypercache.resp.waiting import Place, Waiter
+    from hypercache.resp.execution.blocking import Place, Waiter
     from tests.routing.routes import Node
 
 

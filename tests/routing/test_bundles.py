@@ -24,7 +24,7 @@ LONG = bytes(400_000)
 
 
 class Caller:
-    """A client on a socket of its own; what `hypercache.net.clients.ClientProtocol` is to a line."""
+    """A client on a socket of its own; what `hypercache.net.resp_server.protocol.ClientProtocol` is to a line."""
 
     def __init__(self, door: Doorway) -> None:
         from hypercache.core._compiled import Line

@@ -12,7 +12,7 @@ from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Extension
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Command, CommandReply
-from tests.net.peers import GONE, extend, linked, peer_factory
+from tests.net.peers.stubs import GONE, extend, linked, peer_factory
 from tests.resp.exchange import request
 from tests.routing.test_bundles import Doorway
 

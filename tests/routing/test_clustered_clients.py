@@ -8,7 +8,7 @@ import pytest
 
 from hypercache.limits import EMPTYING_SLICE_COUNT
 from hypercache.resp.replies import OK, QUEUED, array, bulk, integer, nil
-from hypercache.resp.scanning import elements
+from hypercache.resp.reply_scanner import elements
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
 from tests.routing.routes import Net

@@ -6,11 +6,11 @@ import pytest
 
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, REDIRECT_DELAY_SECONDS
-from hypercache.resp import whole_store
-from hypercache.resp.engine import Engine
-from hypercache.resp.listing import Listing
+from hypercache.resp.array_reply import Listing
+from hypercache.resp.commands.keys import keyspace
+from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import OK, bulk, integer
-from hypercache.resp.scanning import elements
+from hypercache.resp.reply_scanner import elements
 from hypercache.slots import slot_of
 from tests.net.tracing.recording import RecordingTracer
 from tests.resp.exchange import request
@@ -154,7 +154,7 @@ def test_a_node_that_suspects_another_one_lists_no_part_of_the_keys_for_all() ->
 
 
 def test_no_node_lists_many_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(whole_store, "SHARE_KEYS_COUNT", 20)
+    monkeypatch.setattr(keyspace, "SHARE_KEYS_COUNT", 20)
     counts = []
 
     class Counted(Listing):
@@ -162,7 +162,7 @@ def test_no_node_lists_many_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> Non
             counts.append(len(elements(reply)))
             super().add_reply(reply)
 
-    monkeypatch.setattr(whole_store, "Listing", Counted)
+    monkeypatch.setattr(keyspace, "Listing", Counted)
     net = Net(3)
     client = net.nodes[2].client()
     keys = {b"key:%d" % number for number in range(2000)}

@@ -9,7 +9,7 @@ import pytest
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARD_WAITS_MAX_COUNT
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
-from hypercache.storage.room import Room
+from hypercache.storage_tier.write_behind.blocked_writes import Room
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 

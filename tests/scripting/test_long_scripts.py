@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.replication.changes import Changes, Sink
+from hypercache.changes.dispatcher import Changes, Sink
+from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import NIL2, OK, bulk, integer
-from hypercache.resp.submitting import submit
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.resp.test_data_against_redis import Pair
+from tests.resp.commands.types.test_strings_against_redis import Pair
 from tests.scripting.snippets import SNIPPETS
 
 

@@ -15,7 +15,7 @@ LONG = b"x" * (12 * MIB)
 
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
-    monkeypatch.setattr("hypercache.resp.scripting.SCRIPT_MEMORY_BYTES", MEMORY)
+    monkeypatch.setattr("hypercache.resp.lua.runner.SCRIPT_MEMORY_BYTES", MEMORY)
     return EngineClient()
 
 

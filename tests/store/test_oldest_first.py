@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.resp.waiting import Waiting
+from hypercache.resp.execution.blocking import Waiting
 from hypercache.store.operation_log import OperationLog
 from tests.resp.exchange import EngineClient
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from hypercache.control import duties_ring
-from hypercache.replicas.catching_up import CatchingUp
-from hypercache.replicas.handover import Handover
-from hypercache.replicas.repair import Repair
-from hypercache.replication import framing
-from hypercache.replication.feed import Feed
-from hypercache.resp import share
+from hypercache.changes import message_builder
+from hypercache.cluster_state import ring_actions
+from hypercache.replication.stream.feed import Feed
+from hypercache.replication.sync.catch_up import CatchingUp
+from hypercache.replication.sync.handover import Handover
+from hypercache.replication.sync.repair import Repair
+from hypercache.resp.commands.cluster import shard_queries
 from hypercache.store.replica import Replica
 from hypercache.store.tombstones import Tombstones
 
@@ -33,7 +33,7 @@ def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
 
 @mutant
 def a_plan_is_carried_out_before_its_nodes_have_all() -> list[Any]:
-    return [patch.object(duties_ring, "_is_ready", lambda state, view, node_id: True)]
+    return [patch.object(ring_actions, "_is_ready", lambda state, view, node_id: True)]
 
 
 @mutant
@@ -58,7 +58,7 @@ def a_flush_is_told_to_nobody_who_was_away() -> list[Any]:
 
 @mutant
 def a_deadline_counts_from_the_arrival() -> list[Any]:
-    return [patch.object(framing, "ttl_of", lambda deadline, stamp: 0 if not deadline else 1_000_000_000)]
+    return [patch.object(message_builder, "ttl_of", lambda deadline, stamp: 0 if not deadline else 1_000_000_000)]
 
 
 @mutant
@@ -66,7 +66,7 @@ def shares_are_counted_by_different_rings() -> list[Any]:
     def owned(session: Any, *_: Any) -> Any:
         return session.server.router.owned(session.store)
 
-    return [patch.object(share, "_owned", owned)]
+    return [patch.object(shard_queries, "_owned", owned)]
 
 
 @mutant

@@ -10,7 +10,7 @@ from typing import Final
 import hypercache.testing.few_slots  # noqa: F401 - before all that counts slots
 from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.simulation import simulate_cluster
-from hypercache.testing.seeds import be_quiet
+from hypercache.testing.sim.seeds import be_quiet
 
 from .cluster_mutants import MUTANTS
 

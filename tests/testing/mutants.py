@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import msgspec
 
-from hypercache.consensus import driver, proposals, reads, snapshots
 from hypercache.errors import NotLeaderError
-from hypercache.persist import raft_log, raft_segments
-from hypercache.persist.raft_log import Recovered
+from hypercache.persistence.raft import log as raft_log
+from hypercache.persistence.raft import segments
+from hypercache.persistence.raft.log import Recovered
 from hypercache.raft import Configuration, HardState, SnapshotMeta, core, elections, quorum
 from hypercache.raft.candidate import Candidate
 from hypercache.raft.follower import Follower
@@ -20,9 +20,10 @@ from hypercache.raft.outbox import Outbox
 from hypercache.raft.reads import ReadQueue, serve_read
 from hypercache.raft.ready import Outbound
 from hypercache.raft.sessions import Sessions, Verdict, sequence_of
-from hypercache.testing import node as simulated_node
-from hypercache.testing.disk import SimulatedDisk
-from hypercache.testing.watched import WatchedStorage
+from hypercache.raft_driver import driver, proposals, reads, snapshots
+from hypercache.testing.raft import node as simulated_node
+from hypercache.testing.raft.spies import WatchedStorage
+from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.wire.messages import (
     AppendEntries,
     AppendResponse,
@@ -438,24 +439,24 @@ def a_snapshot_is_adopted_under_a_wrong_index() -> list[Any]:
 
 @mutant
 def leaves_a_torn_tail() -> list[Any]:
-    original = raft_segments.RaftSegments.resume
+    original = segments.RaftSegments.resume
 
     def resume(self: Any, end: int, size: int, *rest: Any) -> None:
         original(self, end, end, *rest)
 
-    return [patch.object(raft_segments.RaftSegments, "resume", resume)]
+    return [patch.object(segments.RaftSegments, "resume", resume)]
 
 
 @mutant
 def skips_the_fsync() -> list[Any]:
-    original = raft_segments.RaftSegments.append
+    original = segments.RaftSegments.append
 
     def append(self: Any, batch: bytes) -> None:
         file = self._file
         with patch.object(type(file), "sync", lambda self: None):
             original(self, batch)
 
-    return [patch.object(raft_segments.RaftSegments, "append", append)]
+    return [patch.object(segments.RaftSegments, "append", append)]
 
 
 @mutant

@@ -7,7 +7,7 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface.verify import verifyObject
 
-from hypercache.testing.clock import HeapClock, NodeClock
+from hypercache.testing.sim.clock import HeapClock, NodeClock
 
 
 @pytest.fixture(params=[HeapClock, lambda: NodeClock(HeapClock())], ids=["true", "node"])

@@ -150,8 +150,8 @@ def test_who_is_alone_in_the_ring_remembers_deletions_while_others_may_have_copi
 
 
 def test_a_node_that_was_away_until_others_had_its_place_brings_no_deleted_key_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.replicas.repair._SETTLE_MS", 4000)
-    monkeypatch.setattr("hypercache.roles.sharing.TOMBSTONE_SETTLE_SECONDS", 4.0)
+    monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 4000)
+    monkeypatch.setattr("hypercache.roles.wiring.sharding.TOMBSTONE_SETTLE_SECONDS", 4.0)
     asked = Asked(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
     world, keys = asked.world, [b"key:%d" % number for number in range(12)]
     assert asked.ask(1, b"MSET", *[part for key in keys for part in (key, b"old")]) == b"OK"

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from hypercache.limits import KEPT_VALUE_MIN_BYTES
-from hypercache.net import kept_commands
+from hypercache.net.peers import value_references
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.wires import End
 from tests.testing.asked import Asked
@@ -80,7 +80,7 @@ def test_a_small_change_behind_it_may_travel_as_its_command(cluster):
 
 
 def test_another_value_of_the_same_hash_is_not_taken_for_it(cluster, monkeypatch):
-    monkeypatch.setattr(kept_commands, "xxh3_64_intdigest", lambda value: 7)
+    monkeypatch.setattr(value_references, "xxh3_64_intdigest", lambda value: 7)
     cluster.ask(ASKED, b"SET", cluster.key, b"!")
     cluster.ask(ASKED, b"APPEND", cluster.key, VALUE)
     assert cluster.copies(cluster.key)[0] == b"!" + VALUE
@@ -102,7 +102,7 @@ def test_commands_whose_value_was_not_stored_are_let_go(cluster):
 
 
 def test_beyond_the_bound_values_come_back(cluster, monkeypatch):
-    monkeypatch.setattr(kept_commands, "KEPT_COMMANDS_MAX_BYTES", 3 * len(VALUE))
+    monkeypatch.setattr(value_references, "KEPT_COMMANDS_MAX_BYTES", 3 * len(VALUE))
     values = {cluster.key + b"%d" % number: VALUE + b"%d" % number for number in range(4)}
     clients = [cluster.client(ASKED) for _ in values]
     for ask, (key, value) in zip(clients, values.items(), strict=True):

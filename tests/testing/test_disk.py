@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from hypercache.persist.disk import SECTOR_BYTES
-from hypercache.testing.crashes import CrashPoints, SimulatedCrash
-from hypercache.testing.disk import SimulatedDisk, kind_of
+from hypercache.persistence.disk import SECTOR_BYTES
+from hypercache.testing.sim.crashes import CrashPoints, SimulatedCrash
+from hypercache.testing.sim.disk import SimulatedDisk, kind_of
 
 SEEDS = range(60)
 

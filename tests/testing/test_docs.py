@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from hypercache.testing.nemesis import FAULT_KINDS, Faults
+from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "testing.md"
 

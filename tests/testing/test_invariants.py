@@ -9,7 +9,7 @@ import pytest
 
 from hypercache.raft import Configuration, EntryType, HardState, Options, Outbound, Raft, Ready, SnapshotMeta
 from hypercache.raft.snapshot import HAVE_ALL
-from hypercache.testing.invariants import InvariantError, Invariants
+from hypercache.testing.raft.invariants import InvariantError, Invariants
 from hypercache.wire.messages import AppendResponse, InstallSnapshot, LogEntry, SnapshotResponse, VoteRequest, VoteResponse
 
 if TYPE_CHECKING:

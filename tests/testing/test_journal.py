@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from hypercache.testing.clock import HeapClock
-from hypercache.testing.crashes import CrashPoints, SimulatedCrash
-from hypercache.testing.journal import SimulatedJournal
+from hypercache.testing.sim.clock import HeapClock
+from hypercache.testing.sim.crashes import CrashPoints, SimulatedCrash
+from hypercache.testing.sim.journal import SimulatedJournal
 
 
 class Bench:

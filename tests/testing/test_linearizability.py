@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from hypercache.errors import UndecidedError
-from hypercache.testing.histories import History, Operation, Outcome, decode_history, encode_history
-from hypercache.testing.linearizability import find_violation
-from hypercache.testing.registers import NOT_A_NUMBER, RegisterModel
-from tests.testing.made_histories import linearizable_by_trying_all, written
+from hypercache.testing.checker.histories import History, Operation, Outcome, decode_history, encode_history
+from hypercache.testing.checker.linearizability import find_violation
+from hypercache.testing.checker.registers import NOT_A_NUMBER, RegisterModel
+from tests.testing.generated_histories import linearizable_by_trying_all, written
 
 GOOD = {
     "nothing": (),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.testing import simulation
-from hypercache.testing.simulation import simulate
+from hypercache.testing.raft import simulation
+from hypercache.testing.raft.simulation import simulate
 
 from .mutants import MUTANTS
 

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from hypercache.raft import Outbound
-from hypercache.testing.clock import HeapClock
-from hypercache.testing.network import SimulatedNetwork
+from hypercache.testing.sim.clock import HeapClock
+from hypercache.testing.sim.network import SimulatedNetwork
 from hypercache.wire.messages import Propose, VoteResponse
 
 

@@ -10,18 +10,18 @@ import sys
 import pytest
 from twisted.python.failure import Failure
 
-from hypercache.consensus.driver import ConsensusLimits
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
 from hypercache.raft import Options
-from hypercache.testing import simulation
-from hypercache.testing.cells import CellOperation, Cells, cell_answer, cell_command
+from hypercache.raft_driver.driver import ConsensusLimits
+from hypercache.testing.checker.linearizability import find_violation
 from hypercache.testing.command import main
-from hypercache.testing.group import SimulatedGroup
-from hypercache.testing.linearizability import find_violation
-from hypercache.testing.load import CellLoad
-from hypercache.testing.node import NodeSettings, SimulatedNode
-from hypercache.testing.seeds import run_seeds
-from hypercache.testing.simulation import Scenario, SimulationError, play, scenario_of, simulate
+from hypercache.testing.raft import simulation
+from hypercache.testing.raft.cells import CellOperation, Cells, cell_answer, cell_command
+from hypercache.testing.raft.group import SimulatedGroup
+from hypercache.testing.raft.load import CellLoad
+from hypercache.testing.raft.node import NodeSettings, SimulatedNode
+from hypercache.testing.raft.simulation import Scenario, SimulationError, play, scenario_of, simulate
+from hypercache.testing.sim.seeds import run_seeds
 
 from .mutants import MUTANTS
 

@@ -9,12 +9,12 @@ from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.net.auth.keyfile import replace_file
-from hypercache.resp.user_rules import User, changed
+from hypercache.resp.acl.rules import User, changed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.resp.catalogue import Catalogue
+    from hypercache.resp.acl.catalogue import Catalogue
 
 _EXAMPLE: Final = "user billing on >secret ~invoice:* +@read"
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
+from hypercache.changes.traced_keys import TracedKeys
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.net.tracing.marking import handling
 from hypercache.net.tracing.spans import Exporter, Span
-from hypercache.replication.traces import TracedKeys
 from hypercache.resp.placement import key_places
-from hypercache.resp.tracing import Sampler
+from hypercache.resp.stats.tracing import Sampler
 from hypercache.wire import Message, tracing
 from hypercache.wire.extension import Trace, TraceLoopError
 from hypercache.wire.messages import GenericError, ReplicateData
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.config import TracingSettings
-    from hypercache.net.context import PeerContext
+    from hypercache.net.peers.context import PeerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 

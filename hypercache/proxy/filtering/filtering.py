@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.levels import ASYNC
-from hypercache.net.told_handler import ToldHandler
+from hypercache.net.peers.handlers import ToldHandler
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
 from hypercache.proxy.filtering.view import FilterView
@@ -13,9 +13,9 @@ from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import FilterUpdate
 
 if TYPE_CHECKING:
-    from hypercache.net.link import PeerLink
-    from hypercache.net.ring_view import RingView
-    from hypercache.replication.changes import Changes
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.ring_view import RingView
     from hypercache.ring import View
     from hypercache.store import Keyspace, Store
 

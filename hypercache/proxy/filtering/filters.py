@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.changes.dispatcher import Sink
 from hypercache.limits import FILTER_BEAT_SECONDS, FILTER_BUILD_SECONDS, FILTER_BUILD_SLICE_COUNT
-from hypercache.replication.changes import Sink
 from hypercache.slots import SLOTS
 from hypercache.store.cuckoo import CuckooFilter, hash_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-    from hypercache.replication.outbox import Change
+    from hypercache.changes.outbox import Change
     from hypercache.store import Keyspace, Store
 
 _ROOM_SHARE: Final = 1.5

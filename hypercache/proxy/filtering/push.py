@@ -14,7 +14,7 @@ from hypercache.wire.messages import FilterUpdate
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.proxy.filtering.filters import Filters
     from hypercache.store.cuckoo import CuckooFilter
 

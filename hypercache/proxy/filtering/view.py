@@ -22,7 +22,7 @@ from hypercache.limits import (
     FILTERS_HELD_MAX_BYTES,
     STORES_MAX_COUNT,
 )
-from hypercache.net.flood import FloodGate
+from hypercache.net.log_limiter import FloodGate
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.store.cuckoo import hash_of
 from hypercache.store.filter_pages import AGAIN, ReceivedFilter, is_first
@@ -31,7 +31,7 @@ from hypercache.wire.messages import FilterUpdate
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hypercache.net.link import PeerLink
+    from hypercache.net.peers.protocol import PeerLink
 
 _log = Logger()
 _NEVER: Final = float("-inf")

@@ -1,7 +1,7 @@
 """What the nodes of a simulated cluster agree on: a log that is never wrong, and who leads.
 
 Entries are applied by the real rules, and the nodes decide what to propose. How a group comes to agree is not looked at here: that
-is `hypercache.testing.simulation`'s.
+is `hypercache.testing.raft.simulation`'s.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from twisted.internet.defer import Deferred
 
-from hypercache.control.commands import AddMember, BeginPlan, Command, EndPlan, FoundCluster, SetMemberState, encode_command
-from hypercache.control.entries import split_entry
-from hypercache.control.machine import ControlMachine
-from hypercache.control.plans import PlanData, encode_plan
-from hypercache.control.state import ControlState, MemberState, RingMember
+from hypercache.cluster_state.commands import AddMember, BeginPlan, Command, EndPlan, FoundCluster, SetMemberState, encode_command
+from hypercache.cluster_state.entries import split_entry
+from hypercache.cluster_state.machine import ControlMachine
+from hypercache.cluster_state.plans import PlanData, encode_plan
+from hypercache.cluster_state.state import ControlState, MemberState, RingMember
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
 from hypercache.raft import Configuration, ProgressState, State
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.testing.clock import HeapClock
+    from hypercache.testing.sim.clock import HeapClock
 
 CLUSTER_ID: Final = 1
 EPOCH_SECONDS: Final = 1_800_000_000.0

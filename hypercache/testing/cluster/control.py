@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
-from hypercache.control.machine import ControlMachine
+from hypercache.cluster_state.machine import ControlMachine
 from hypercache.testing.cluster.agreed import AgreedLog, Seat
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
-    from hypercache.control.state import ControlState
 
 
 class _Machine:

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.control.commands import Command, SetMemberState, SetWeight, proposal
-from hypercache.control.state import MemberState
-from hypercache.testing.striking import Strikes
+from hypercache.cluster_state.commands import Command, SetMemberState, SetWeight, proposal
+from hypercache.cluster_state.state import MemberState
+from hypercache.testing.sim.fault_scheduler import Strikes
 
 if TYPE_CHECKING:
     from hypercache.testing.cluster.host import Host

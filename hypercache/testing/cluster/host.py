@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.testing.clock import NodeClock
 from hypercache.testing.cluster.agreed import CLUSTER_ID, EPOCH_SECONDS
 from hypercache.testing.cluster.node import SimulatedNode
+from hypercache.testing.sim.clock import NodeClock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +20,7 @@ _UNCERTAIN_COUNT: Final = 3
 
 
 class KnownIdentity(msgspec.Struct):
-    """Who a node is: `hypercache.persist.identity.Identity` without a file."""
+    """Who a node is: `hypercache.persistence.identity.Identity` without a file."""
 
     node_id: int
     boot: int = 0

@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 
-from hypercache.cluster.named_members import NamedMembers
-from hypercache.discovery import Plugins
-from hypercache.net.duty import Duty
+from hypercache.changes.apply import Applier
+from hypercache.cluster.member_commands import NamedMembers
+from hypercache.net.reactor.periodic import Duty
 from hypercache.net.tracing import Tracer
-from hypercache.replication.apply import Applier
+from hypercache.plugin_loader import Plugins
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
+from hypercache.resp.execution.blocking import Waiting
 from hypercache.resp.replies import bulks
-from hypercache.resp.waiting import Waiting
-from hypercache.roles.peering import Peering
-from hypercache.roles.sharing import Sharing
+from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.sharding import Sharing
 from hypercache.store import Keyspace, built_in_policies, policy_named
 from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.wires import Endpoint
@@ -24,10 +24,10 @@ from hypercache.testing.cluster.wires import Endpoint
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.control.state import ControlState
-    from hypercache.testing.clock import NodeClock
+    from hypercache.cluster_state.state import ControlState
     from hypercache.testing.cluster.host import Host, Kept
     from hypercache.testing.cluster.world import World
+    from hypercache.testing.sim.clock import NodeClock
 
 _TEND_SECONDS: Final = 0.25
 _POLL_SECONDS: Final = 0.01
@@ -146,7 +146,7 @@ class SimulatedNode:
         return Connection(self, self._clock, done)
 
     def _agreed(self, before: ControlState, state: ControlState) -> None:
-        # In the order of `hypercache.roles.agreement`.
+        # In the order of `hypercache.roles.wiring.consensus`.
         self.sharing.ring.applied(state)
         self.control.agreed(before, state)
         self.sharing.quorum.applied(before, state)

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.control.state import MemberState
+from hypercache.cluster_state.state import MemberState
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.holdings import Held, Holdings, store_of
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
 from hypercache.testing.cluster.world import World
-from hypercache.testing.invariants import InvariantError
-from hypercache.testing.simulation import Outcome, Trace, reported
+from hypercache.testing.raft.invariants import InvariantError
+from hypercache.testing.raft.simulation import Outcome, Trace, reported
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,14 +12,14 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from hypercache.testing.ways import Ways
+from hypercache.testing.sim.partitions import Ways
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterable
 
-    from hypercache.testing.clock import HeapClock
     from hypercache.testing.cluster.host import Host
+    from hypercache.testing.sim.clock import HeapClock
 
 _BUFFER_BYTES: Final = 128 * 1024
 """So much may be on its way, or wait to be read, before the sender is told to pause."""

@@ -9,14 +9,14 @@ from typing import Final
 import msgspec
 
 from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster_state.commands import AddMember
+from hypercache.cluster_state.state import NodeKind
 from hypercache.config import Settings, load_settings
-from hypercache.control.commands import AddMember
-from hypercache.control.state import NodeKind
 from hypercache.ring import SlotTable
-from hypercache.testing.clock import HeapClock
 from hypercache.testing.cluster.agreed import AgreedLog
 from hypercache.testing.cluster.host import Host
 from hypercache.testing.cluster.wires import Wires
+from hypercache.testing.sim.clock import HeapClock
 
 _GOODBYE_SECONDS: Final = 2.0
 

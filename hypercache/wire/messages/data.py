@@ -190,7 +190,7 @@ class Publish(Message, frozen=True, gc=False):
     PARTS = (u8("kind"), length("channel", 4), length("message", 4), blob("channel"), blob("message"))
     kind: int  # 0 a channel, 2 a shard channel; 3: keys have changed; 4: a key for which clients of the receiver wait
     channel: bytes  # its name; what the keys begin with; the key
-    message: bytes  # the message; the names of the keys, an array in RESP; as `hypercache.resp.channels.Channels.tell_node` has it
+    message: bytes  # the message; the names of the keys, an array in RESP; as `resp.pubsub.channels.Channels.tell_node` has it
 
 
 class Interest(Message, frozen=True, gc=False):

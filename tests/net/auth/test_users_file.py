@@ -9,8 +9,8 @@ import pytest
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.resp import built_in_commands
-from hypercache.resp.catalogue import Catalogue
-from hypercache.resp.user_rules import User, hashed
+from hypercache.resp.acl.catalogue import Catalogue
+from hypercache.resp.acl.rules import User, hashed
 from tests.resp.exchange import EngineClient
 
 CATALOGUE = Catalogue(built_in_commands())

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache.changes.dispatcher import Changes
 from hypercache.limits import FILTER_AGE_SECONDS, FILTER_BEAT_SECONDS, FILTER_LEVELS_MAX_COUNT
-from hypercache.net.ring_view import RingView
-from hypercache.net.told_handler import ToldHandler
+from hypercache.net.peers.handlers import ToldHandler
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
 from hypercache.proxy.filtering.view import FilterView
-from hypercache.replication.changes import Changes
+from hypercache.replication.ring_view import RingView
 from hypercache.ring import RingMember, SlotTable, View
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace
@@ -23,7 +23,7 @@ from hypercache.store.cuckoo import CuckooTable
 from hypercache.store.filter_pages import AGAIN, DELTA, WHOLE, is_first
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.messages import FilterUpdate, Hello
-from tests.net.peers import Handler, Terms, Wire, linked, peer_factory
+from tests.net.peers.stubs import Handler, Terms, Wire, linked, peer_factory
 from tests.store.stores import NOW, make_keyspace, stamp_at
 
 HOLDER, ASKER = 5, 9

@@ -9,7 +9,7 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from hypercache.interfaces import ILoader, ILoaderFactory
-from hypercache.storage.loading.read_through import Loaded
+from hypercache.storage_tier.loading.read_through import Loaded
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

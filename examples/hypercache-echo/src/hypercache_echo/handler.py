@@ -14,7 +14,7 @@ from hypercache_echo.messages import Echo, EchoReply
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from hypercache.net.peer import PeerContext
+    from hypercache.net.peers.factory import PeerContext
     from hypercache.net.services import Services
 
 

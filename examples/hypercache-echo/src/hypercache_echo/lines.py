@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
+from hypercache.changes.version_vectors import Version
 from hypercache.interfaces import IConflictResolver
-from hypercache.replication.vectors import Version
 
 
 @implementer(IPlugin, IConflictResolver)

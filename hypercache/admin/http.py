@@ -1,0 +1,135 @@
+"""What an operator can ask a node over HTTP: is it well, and what does it count."""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.web.resource import Resource
+from twisted.web.server import Request, Site
+
+from hypercache.limits import OPERATORS_MAX_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.admin.prometheus import Exposition
+
+_PATHS: Final = {
+    "/health": "200 while the node serves, 503 before that and while it shuts down",
+    "/health/live": "200 while the process works",
+    "/health/ready": "200 while clients are served here, else 503",
+    "/metrics": "the node's figures for Prometheus",
+    "/stats": "the node's figures",
+    "/status": "the cluster as the node knows it; 503 while it knows none",
+}
+_NOT_FOUND: Final = (
+    "The requested URL was not found on the server. If you entered the URL manually please check your spelling and try again."
+)
+
+
+class AdminResource(Resource):
+    """The pages."""
+
+    isLeaf = True
+
+    def __init__(self, exposition: Exposition, status: Callable[[], dict[str, Any] | None]) -> None:
+        super().__init__()
+        self._exposition = exposition
+        # Returns the cluster as the node knows it (`hypercache.cluster_state.report`), as data for JSON; None while it knows none.
+        self._status = status
+        self._pages: dict[str, Callable[[Request], bytes]] = {
+            "/": lambda request: _json(request, _PATHS),
+            "/health": partial(self._health, {"starting", "draining"}),
+            "/health/live": partial(self._health, set()),
+            "/health/ready": partial(self._health, {"starting", "draining", "not serving"}),
+            "/metrics": self._metrics,
+            "/stats": lambda request: _json(request, exposition.stats()),
+            "/status": self._cluster,
+        }
+        self.draining = False  # the node shuts down
+        self.waits_for = ""  # what the node waits for before it serves; empty once it does
+        self.hindrance: Callable[[], str] = str  # returns why a node that has started serves nobody now; empty where it serves
+
+    def render(self, request: Request) -> bytes:
+        """Answer a request."""
+        page = self._pages.get(re.sub("/+", "/", unquote(request.path)))
+        if page is None:
+            return _refusal(request, 404, "Not Found", _NOT_FOUND)
+        if request.method not in (b"GET", b"HEAD"):
+            request.setHeader("allow", "HEAD, GET")
+            return _refusal(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
+        return page(request)
+
+    def _health(self, failing: set[str], request: Request) -> bytes:
+        """Answer how the node is, with an error where that is one of those."""
+        condition = {"status": "serving"}
+        if self.draining:
+            condition = {"status": "draining"}
+        elif self.waits_for:
+            condition = {"status": "starting", "waits_for": self.waits_for}
+        elif hindrance := self.hindrance():
+            condition = {"status": "not serving", "reason": hindrance}
+        request.setResponseCode(503 if condition["status"] in failing else 200)
+        return _json(request, condition)
+
+    def _cluster(self, request: Request) -> bytes:
+        report = self._status()
+        if report is None:
+            request.setResponseCode(503)
+            report = {"error": "this node belongs to no cluster yet"}
+        return _json(request, report)
+
+    def _metrics(self, request: Request) -> bytes:
+        body, content_type = self._exposition.render(request.getHeader("accept") or "")
+        request.setHeader("content-type", content_type)
+        return body
+
+
+def _json(request: Request, data: Any) -> bytes:
+    request.setHeader("content-type", "application/json")
+    return json.dumps(data, indent=2).encode() + b"\n"
+
+
+def _refusal(request: Request, code: int, title: str, text: str) -> bytes:
+    request.setResponseCode(code)
+    request.setHeader("content-type", "text/html; charset=utf-8")
+    return f"<!doctype html>\n<html lang=en>\n<title>{code} {title}</title>\n<h1>{title}</h1>\n<p>{text}</p>\n".encode()
+
+
+class _Site(Site):
+    noisy = False
+
+    def log(self, request: Any) -> None:
+        """Write no line: probes and scrapes come all the time."""
+
+    def startFactory(self) -> None:
+        """Keep no time for such lines either: that would wake the process every second."""
+
+
+class _Bounded(WrappingFactory):
+    """Holds so many connections at once: the oldest ends when another comes."""
+
+    noisy = False
+
+    def logPrefix(self) -> str:
+        return "admin"
+
+    def registerProtocol(self, protocol: ProtocolWrapper) -> None:
+        super().registerProtocol(protocol)
+        if len(self.protocols) > OPERATORS_MAX_COUNT:
+            oldest = next(iter(self.protocols))
+            self.unregisterProtocol(oldest)
+            oldest.abortConnection()
+
+    def unregisterProtocol(self, protocol: ProtocolWrapper) -> None:
+        self.protocols.pop(protocol, None)
+
+
+def admin_site(resource: AdminResource) -> WrappingFactory:
+    """Return the factory that serves the pages."""
+    return _Bounded(_Site(resource))

@@ -1,0 +1,130 @@
+"""The node's figures for Prometheus: what `/stats` tells, under the names that Prometheus' practice asks for (docs/metrics.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, InfoMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from hypercache.admin import metrics as figures
+from hypercache.admin.metrics import Figure, Kind, Section
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from hypercache.net.histogram import Latency
+    from hypercache.net.metrics import MessageMetrics
+
+_OPENMETRICS: Final = "application/openmetrics-text"
+
+SHOWN_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-6, 1) for step in (1, 2, 5)), 10.0)
+"""The buckets' bounds that Prometheus is told, a third of those there are: each is a line a type and a scrape."""
+
+_BUCKET_NAMES: Final = tuple(floatToGoString(bound) for bound in SHOWN_BOUNDS_SECONDS)
+
+
+_FAMILIES: Final = {Kind.COUNTER: CounterMetricFamily, Kind.GAUGE: GaugeMetricFamily, Kind.HISTOGRAM: HistogramMetricFamily}
+
+
+def _family(figure: Figure, label: str = "", **value: float) -> Any:
+    """Return the library's metric, with its value, or empty with a label."""
+    return _FAMILIES[figure.kind](figure.name, figure.help, labels=(label,) if label else None, **value)
+
+
+class NodeCollector(Collector):
+    """Makes Prometheus' metrics of a node's figures, as `/stats` has them, whenever they are asked for."""
+
+    def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
+        self._metrics = metrics
+        self._figures = figures
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield all metrics."""
+        told = self._figures()
+        node = told["node"]
+        yield InfoMetricFamily(
+            figures.INFO.name, "Which node this is.", value={key: str(node[key]) for key in ("name", "id", "version")}
+        )
+        yield _family(figures.BOOT, value=node["boot"])
+        yield _family(figures.RESTING, value=node.get("resting", 0))
+        for name, section in figures.SECTIONS.items():
+            if name in told:
+                yield from _of_section(section, told[name])
+        if "commands" in told:
+            yield from _of_commands(told["commands"])
+        links = told["links"]
+        states = _family(figures.STATES, "state")
+        for state, count in links["states"].items():
+            states.add_metric((state,), count)
+        yield states
+        yield _family(figures.UNFINISHED, value=links["unfinished_bytes"])
+        for figure in figures.LINKS.figures:
+            yield _family(figure, value=getattr(self._metrics, figure.key))
+        yield from self._of_messages()
+
+    def _of_messages(self) -> Iterator[Metric]:
+        families = [_family(figure, figures.MESSAGES.label) for figure in figures.MESSAGES.figures]
+        sent, received, errors, round_trips, handling = families
+        for name, meter in self._metrics:
+            label = (name,)
+            sent.add_metric(label, meter.sent)
+            received.add_metric(label, meter.received)
+            errors.add_metric(label, meter.errors)
+            _add_histogram(round_trips, label, meter.round_trips)
+            _add_histogram(handling, label, meter.handling)
+        yield from families
+
+
+def _of_section(section: Section, told: Mapping[str, Any]) -> Iterator[Metric]:
+    for figure in section.figures:
+        if not section.label:
+            yield _family(figure, value=told[figure.key])
+            continue
+        family = _family(figure, section.label)
+        for name, values in told.items():
+            family.add_metric((name,), values[figure.key])
+        yield family
+
+
+def _of_commands(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+    families = [_family(figure, figures.COMMANDS.label) for figure in figures.COMMANDS.figures]
+    *counters, seconds = families
+    for name, told in commands.items():
+        for figure, family in zip(figures.COMMANDS.figures, counters, strict=False):
+            family.add_metric((name,), told[figure.key])
+        seconds.add_metric((name,), list(told["within"].items()), told["seconds"])
+    yield from families
+
+
+def _add_histogram(family: HistogramMetricFamily, label: tuple[str], latency: Latency) -> None:
+    count = latency.count
+    if count:
+        buckets = list(zip(_BUCKET_NAMES, latency.cumulative(SHOWN_BOUNDS_SECONDS), strict=True))
+        family.add_metric(label, [*buckets, ("+Inf", count)], latency.total_seconds)
+
+
+class Exposition:
+    """What `/metrics` answers: a node's figures, and what the process takes."""
+
+    def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
+        # Its own, so that several nodes can live in one process.
+        self._registry = CollectorRegistry(auto_describe=False)
+        self._metrics = metrics
+        self._figures = figures
+        self._registry.register(NodeCollector(metrics, figures))
+        for collector in (ProcessCollector, PlatformCollector, GCCollector):
+            collector(registry=self._registry)
+
+    def stats(self) -> dict[str, Any]:
+        """Return the figures, those by message type too, as data for JSON."""
+        return self._figures() | {"messages": self._metrics.message_stats()}
+
+    def render(self, accept: str) -> tuple[bytes, str]:
+        """Return the text and its content type: OpenMetrics where the header ``accept`` names that, else Prometheus' format."""
+        # Not the header itself: the library fails on a version that is no number.
+        encode, content_type = choose_encoder(_OPENMETRICS if _OPENMETRICS in accept else "")
+        return encode(self._registry), content_type

@@ -1,0 +1,158 @@
+"""Opens connections that are ready for requests: connected, over TLS where that is wished, and greeted."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint, UNIXClientEndpoint, wrapClientTLS
+from twisted.internet.error import ConnectError
+from twisted.internet.protocol import Factory
+
+from hypercache.client.connection import Connection
+from hypercache.client.servers import Address, shown
+from hypercache.errors import CommandError, LinkLostError, UnreachableError
+from hypercache.net.reactor.direct_send import direct
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.client.tls import ClientTLS
+
+_KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+
+
+class Greeting(msgspec.Struct, frozen=True):
+    """What each connection says first."""
+
+    user: str = ""  # empty for the default one
+    password: str = ""  # empty for none
+    database: int | str = 0  # a number, or a store's name
+    name: str = ""  # of the client, as CLIENT LIST shows it; empty for none
+
+    def requests(self, *, tracks: bool) -> list[tuple[str | int, ...]]:
+        """Return the commands; ``tracks`` says whether the server is to tell which keys change that were read."""
+        hello: tuple[str | int, ...] = ("HELLO", 3)
+        if self.password or self.user:
+            hello += ("AUTH", self.user or "default", self.password)
+        if self.name:
+            hello += ("SETNAME", self.name)
+        requests = [hello]
+        if self.database != 0:
+            requests.append(("SELECT", self.database))
+        if tracks:
+            requests.append(("CLIENT", "TRACKING", "ON"))
+        return requests
+
+
+class Dialler:
+    """Opens connections. A connection must be ready within ``timeout``, in seconds. Without ``tls`` they are plain ones."""
+
+    def __init__(self, reactor: Any, greeting: Greeting, tls: ClientTLS | None, timeout: float) -> None:
+        self._reactor = direct(reactor)
+        self._greeting = greeting
+        self._tls = tls
+        self._timeout = timeout
+
+    def open(self, address: Address, *, tracks: bool = False) -> Deferred[Connection]:
+        """Open a connection.
+
+        With ``tracks`` the server tells which keys change that were read over it. The Deferred fails with `CommandError` if the
+        server refuses the greeting, such as a wrong password, and with `UnreachableError` if there is no server.
+        """
+        opening = Deferred.fromCoroutine(self._open(address, tracks=tracks))
+        return opening.addTimeout(self._timeout, self._reactor, partial(_late, address))
+
+    def open_first(self, addresses: Iterable[Address], *, tracks: bool = False) -> Deferred[Connection]:
+        """Open a connection to the first of several servers that takes one; arguments and errors are those of `open`."""
+        return Deferred.fromCoroutine(self._open_first(addresses, tracks=tracks))
+
+    async def _open_first(self, addresses: Iterable[Address], *, tracks: bool) -> Connection:
+        refusal: CommandError | None = None
+        faults = []
+        for address in addresses:
+            try:
+                return await self.open(address, tracks=tracks)
+            except CommandError as error:
+                refusal = error
+            except UnreachableError as error:
+                faults.append(str(error))
+        raise refusal or UnreachableError("; ".join(faults))
+
+    async def _open(self, address: Address, *, tracks: bool) -> Connection:
+        connection = Connection()
+        connection.address = address
+        connection.soon = partial(self._reactor.callLater, 0)
+        if self._tls is not None:
+            connection.explain = self._tls.explain
+        fault: Exception | None = None
+        try:
+            for endpoint in await self._endpoints(*address):
+                try:
+                    await endpoint.connect(Factory.forProtocol(lambda: connection))
+                    break
+                except ConnectError as error:
+                    fault = error
+            else:
+                raise UnreachableError(f"{shown(address)}: {fault}")
+        except OSError as error:
+            raise UnreachableError(f"{shown(address)}: {error}") from None
+        _notice_death(connection.transport)
+        try:
+            await all_of(connection.request(*each) for each in self._greeting.requests(tracks=tracks))
+        except LinkLostError as error:
+            raise UnreachableError(f"{shown(address)}: {error}") from None
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def _endpoints(self, host: str, port: int) -> list[Any]:
+        """Return where a server may be: one place, but in asyncio for a name that has several addresses."""
+        if not port:
+            return [UNIXClientEndpoint(self._reactor, host, timeout=self._timeout)]
+        numbers = [host]
+        if not isIPAddress(host) and not isIPv6Address(host) and (loop := _running_loop()) is not None:
+            # A reactor that asyncio runs has no threads to look names up in, unless it was told to start them.
+            looked_up = asyncio.ensure_future(loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+            numbers = [str(found[0]) for *_, found in await Deferred.fromFuture(looked_up)]
+        endpoints = []
+        for each in numbers:
+            kind = TCP4ClientEndpoint if isIPAddress(each) else TCP6ClientEndpoint if isIPv6Address(each) else HostnameEndpoint
+            endpoint = kind(self._reactor, each, port, timeout=self._timeout)
+            endpoints.append(endpoint if self._tls is None else wrapClientTLS(self._tls.for_host(host), endpoint))
+        return endpoints
+
+
+async def all_of(requests: Iterable[Deferred[Any]]) -> list[Any]:
+    """Return the results of Deferreds when all have one; raise the first error."""
+    outcomes = await DeferredList(list(requests), consumeErrors=True)
+    for succeeded, outcome in outcomes:
+        if not succeeded:
+            outcome.raiseException()
+    return [outcome for _, outcome in outcomes]
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def _notice_death(transport: Any) -> None:
+    """Have the system end a connection whose other end is gone without a word, though nothing is sent over it."""
+    handle = getattr(transport, "transport", transport).getHandle()
+    if handle.family != socket.AF_UNIX:
+        for name, value in _KEEP_ALIVE.items():
+            if hasattr(socket, name):
+                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def _late(address: Address, _: object, timeout: float) -> Any:
+    raise UnreachableError(f"{shown(address)}: there was no answer within {timeout:g} s")

@@ -1,0 +1,70 @@
+"""The wait until the log knows of the starts of this node and of the members that it is linked with.
+
+A start that the log does not know yet cannot tell a new store of level `quorum` from one that an earlier start has written to
+(docs/quorum.md). A store that was made just before would never be served without ``ACCEPT-LOSS``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
+
+from hypercache.errors import NotLeaderError
+from hypercache.limits import STARTS_KNOWN_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.persistence.identity import Identity
+
+
+class Starts:
+    """Those who wait for that."""
+
+    def __init__(
+        self, identity: Identity, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any
+    ) -> None:
+        self._identity = identity
+        self._state = state
+        self._links = links
+        self._clock = clock
+        self._waiting: dict[Deferred[None], Any] = {}  # each with the call that ends its wait
+
+    def known(self) -> Deferred[None]:
+        """Fire once all are known, or after a while if this node's own is. Fails with a NotLeaderError if that is not."""
+        done: Deferred[None] = Deferred()
+        self._waiting[done] = self._clock.callLater(0 if self._all_known() else STARTS_KNOWN_SECONDS, self._end, done)
+        return done
+
+    def changed(self) -> None:
+        """Take note that the members are others."""
+        if self._waiting and self._all_known():
+            for call in self._waiting.values():
+                call.reset(0)
+
+    def stop(self) -> None:
+        """Have nobody wait any more."""
+        waiting, self._waiting = self._waiting, {}
+        for done, call in waiting.items():
+            call.cancel()
+            done.errback(NotLeaderError(0))
+
+    def _end(self, done: Deferred[None]) -> None:
+        del self._waiting[done]
+        if self._own_known():
+            done.callback(None)
+        else:
+            done.errback(NotLeaderError(0))
+
+    def _own_known(self) -> bool:
+        own = self._state().members.get(self._identity.node_id)
+        return own is not None and own.boot == self._identity.boot
+
+    def _all_known(self) -> bool:
+        members = self._state().members
+        return self._own_known() and all(
+            members[link.node_id].boot >= link.boot for link in self._links() if link.node_id in members
+        )

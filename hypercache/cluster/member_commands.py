@@ -1,0 +1,104 @@
+"""The members as clients see them, and how clients weigh them and let one go (`hypercache.resp.contracts.ClusterMembers`)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster_state.commands import SetWeight, decode_outcome, proposal
+from hypercache.cluster_state.state import ControlState, Member, NodeKind
+from hypercache.errors import HyperCacheError
+from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, refusal_line
+from hypercache.resp.definitions import MemberFacts
+from hypercache.resp.replies import OK, error
+from hypercache.wire import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.python.failure import Failure
+
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.wire.messages import NodeLeaveResponse
+
+
+class NamedMembers:
+    """The members of a node's cluster."""
+
+    def __init__(self, plane: ControlPlane, clock: Any) -> None:
+        self._plane = plane
+        self._clock = clock
+
+    def all(self) -> list[MemberFacts]:
+        """Return who is a member, by id."""
+        plane = self._plane
+        own_id, slots = plane.identity.node_id, plane.slots_held()
+        return [
+            member_facts(plane.state, member, slots.get(node_id, 0), own_id=own_id, leader=plane.leader)
+            for node_id, member in sorted(plane.state.members.items())
+        ]
+
+    def remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
+        """Have a member leave for good, 0 for this node; ``done`` is called later, with the reply."""
+        leaving = node_id or self._plane.identity.node_id
+        self._clock.callLater(0, self._remove, leaving, done)
+
+    def _remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
+        def answered(answer: NodeLeaveResponse) -> None:
+            if answer.status == Status.SUCCESS:
+                done(OK)
+            elif answer.status == Status.RETRY_LATER:
+                done(error(NO_LEADER))
+            else:
+                done(error(f"ERR node {node_id} is no member, or the last one that can vote; the node's log says which"))
+
+        self._plane.admission.leave(node_id).addCallback(answered)
+
+    def transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
+        """Hand the leadership to another voter; ``done`` is called later, with the reply."""
+        self._clock.callLater(0, self._transfer, node_id, done)
+
+    def _transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
+        try:
+            self._plane.transfer(node_id)
+        except HyperCacheError as fault:
+            done(error(f"ERR {fault}"))
+        else:
+            done(OK)
+
+    def weigh(self, node_id: int, vnodes: int, done: Callable[[bytes], None]) -> None:
+        """Give a member a weight, in virtual nodes, 0 to drain it; ``done`` is called later, with the reply."""
+        self._clock.callLater(0, self._weigh, SetWeight(node_id, vnodes), done)
+
+    def _weigh(self, command: SetWeight, done: Callable[[bytes], None]) -> None:
+        def answered(answer: bytes) -> None:
+            outcome = decode_outcome(answer)
+            done(OK if outcome.ok else error(f"ERR {outcome.text}"))
+
+        def failed(failure: Failure) -> None:
+            done(error(refusal_line(failure, UNKNOWN)))
+
+        self._plane.propose(proposal(command)).addCallbacks(answered, failed)
+
+
+def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int, leader: int = 0) -> MemberFacts:
+    """Return what clients are shown of a member. ``leader`` is the one known to ``own_id``, 0 for none."""
+    if not member.extended:
+        role = "base peer"
+    elif member.node_type != NodeKind.CACHE:
+        role = "follower"
+    elif member.node_id == leader:
+        role = "leader"
+    else:
+        role = "voter" if member.node_id in state.voters else "learner"
+    return MemberFacts(
+        member.node_id,
+        member.name,
+        member.state,
+        role,
+        member.address,
+        member.client_address,
+        is_self=member.node_id == own_id,
+        vnodes=member.vnodes if member.may_vote else 0,
+        slots=slots,
+        is_in_sync=member.is_in_sync,
+    )

@@ -1,0 +1,38 @@
+"""The users as a node's log has them before any of it is applied anew.
+
+A restart applies the log bit by bit, as far as the group confirms it, and its clients are there at once: who has lost a right must
+not have it again until then.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.cluster_state.apply import apply_encoded
+from hypercache.cluster_state.entries import EntryKind, split_entry
+from hypercache.cluster_state.machine import ControlMachine
+from hypercache.cluster_state.state import ControlState
+from hypercache.raft import EntryType
+from hypercache.raft.sessions import proposal_of
+from hypercache.raft_driver.applier import opened
+from hypercache.raft_stores.snapshot_chunks import frames
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.persistence.raft.log import RaftStorage, Recovered
+
+
+def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes]:
+    """Return the users by the newest snapshot and all later entries, committed or not. Raises MalformedMessageError."""
+    state = ControlState()
+    if recovered.snapshot.index:
+        _, rest = opened(storage.load_snapshot())
+        state = ControlMachine.load(next(frames(rest), b""))
+    for entry in recovered.entries:
+        # Each of their entries has that in its name; nearly all others are left alone so.
+        if entry.type == EntryType.DATA and b"User" in entry.data:
+            _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
+            if kind == EntryKind.CONTROL:
+                state = apply_encoded(state, rest_of_entry, 0, 0).state
+    return state.users

@@ -1,0 +1,111 @@
+"""One entry of the control plane applied: the same entries give every member the same state and the same answers.
+
+Nothing here raises: what cannot be done is an answer, and an entry that cannot be read is refused by all.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.cluster_state import definitions, libraries, members, rings, users
+from hypercache.cluster_state.commands import (
+    AcceptLoss,
+    AddMember,
+    BeginPlan,
+    ChangeLibraries,
+    ChangeUsers,
+    Code,
+    CreateStore,
+    DropStore,
+    DropUser,
+    EmptyStore,
+    EndPlan,
+    FoundCluster,
+    MemberLevel,
+    Outcome,
+    RemoveMember,
+    SetMemberState,
+    SetUser,
+    SetWeight,
+    UpdateMember,
+    decode_command,
+)
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.state import ControlState, Level
+from hypercache.errors import MalformedMessageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+    from hypercache.cluster_state.commands import Command
+
+
+class Applied(msgspec.Struct, frozen=True):
+    """What an entry came to."""
+
+    state: ControlState  # the state behind it; the same one where nothing changed
+    outcome: Outcome  # what its proposer is answered
+    forget: tuple[int, ...] = ()  # the clients whose answers are forgotten by now (`hypercache.raft.sessions.Sessions.forget`)
+
+
+def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Applied:
+    """Apply a command. ``index`` is the entry's place in the log, ``when_ms`` when the leader proposed it, Unix milliseconds."""
+    return _versioned(state, _RULES[type(command)](state, command, index, when_ms), index)
+
+
+def apply_encoded(state: ControlState, data: bytes, index: int, when_ms: int) -> Applied:
+    """Apply the command that an entry holds (`hypercache.cluster_state.commands.encode_command`); arguments as for `apply`."""
+    try:
+        command = decode_command(data)
+    except MalformedMessageError as error:
+        return _versioned(state, refused(state, Code.MALFORMED, str(error)), index)
+    return apply(state, command, index, when_ms)
+
+
+def apply_configuration(state: ControlState, voters: tuple[int, ...], learners: tuple[int, ...]) -> ControlState:
+    """Take note of a committed configuration of the group that is not joint."""
+    if (voters, learners) == (state.voters, state.learners):
+        return state
+    return msgspec.structs.replace(state, voters=voters, learners=learners, version=state.version + 1)
+
+
+def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
+    state = effect.state
+    if state is not before:
+        ring = before.ring_version + (_ring(before) != _ring(state))
+        state = msgspec.structs.replace(state, version=before.version + 1, ring_version=ring)
+    return Applied(state, Outcome(effect.code, effect.text, index, state.version), effect.forget)
+
+
+def _ring(state: ControlState) -> tuple[object, ...]:
+    """Return what the places of slots, their primaries and their epochs depend on, and what else a HashRingUpdate shows."""
+    members = {node_id: (member.address, member.state, member.gone, member.is_in_sync) for node_id, member in state.members.items()}
+    stores = [store for store in state.stores.values() if store.level is Level.QUORUM]
+    quorum = {store.name: (store.created_index, store.accepted_index) for store in stores}
+    # A start of a node ends what it was the primary of, though it is the primary again.
+    starts = {node_id: member.boot for node_id, member in state.members.items()} if state.has_quorum else {}
+    return state.ring, state.plan, state.longest_list(), members, quorum, starts
+
+
+_RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
+    AddMember: members.add,
+    FoundCluster: members.found,
+    UpdateMember: lambda state, command, index, when_ms: members.update(state, command),
+    SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
+    RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
+    MemberLevel: lambda state, command, index, when_ms: rings.member_level(state, command),
+    SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
+    CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
+    AcceptLoss: lambda state, command, index, when_ms: definitions.accept_loss(state, command, index),
+    EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
+    DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
+    SetUser: lambda state, command, index, when_ms: users.set_user(state, command),
+    DropUser: lambda state, command, index, when_ms: users.drop_user(state, command),
+    ChangeUsers: lambda state, command, index, when_ms: users.change_users(state, command),
+    ChangeLibraries: lambda state, command, index, when_ms: libraries.change_libraries(state, command),
+    BeginPlan: lambda state, command, index, when_ms: rings.begin_plan(state, command, index),
+    EndPlan: lambda state, command, index, when_ms: rings.end_plan(state, command),
+}

@@ -1,0 +1,120 @@
+"""Stores and users: how each command about them changes the state."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.cluster_state.commands import Code
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.state import Level, StoreDefinition
+from hypercache.limits import (
+    STORE_NAME_MAX_BYTES,
+    STORE_REPLICAS_MAX_COUNT,
+    STORES_MAX_COUNT,
+)
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore
+    from hypercache.cluster_state.state import ControlState
+
+# A name begins with a letter: SELECT takes a number for an index.
+_NAME: Final = re.compile(rf"[A-Za-z][A-Za-z0-9_.:-]{{0,{STORE_NAME_MAX_BYTES - 1}}}")
+_RESERVED: Final = re.compile(r"default|db[0-9]+")
+_POLICY: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
+_RESOLVER: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.:-]{0,63}")
+_NUMBER_END: Final = 1 << 63
+_LEVELS: Final = {str(level): level for level in Level}
+
+
+def create_store(state: ControlState, command: CreateStore, index: int) -> Effect:
+    """Define a store."""
+    fault = _store_fault(command)
+    if fault is not None:
+        return refused(state, *fault)
+    if command.name in state.stores:
+        return refused(state, Code.EXISTS, f"store '{command.name}' exists already")
+    if len(state.stores) >= STORES_MAX_COUNT:
+        return refused(state, Code.FULL, f"there are {STORES_MAX_COUNT} stores already, and there cannot be more")
+    store = StoreDefinition(
+        command.name,
+        _LEVELS[command.level],
+        command.replicas,
+        command.maxmemory,
+        command.eviction,
+        command.ttl_ms,
+        index,
+        resolver=command.resolver,
+    )
+    return Effect(msgspec.structs.replace(state, stores={**state.stores, store.name: store}))
+
+
+def drop_store(state: ControlState, command: DropStore) -> Effect:
+    """Forget a store."""
+    if _RESERVED.fullmatch(command.name):
+        return refused(state, Code.RESERVED, f"store '{command.name}' is always there")
+    if command.name not in state.stores:
+        return refused(state, Code.UNKNOWN, f"no such store: {command.name[:STORE_NAME_MAX_BYTES]!r}")
+    stores = {name: store for name, store in state.stores.items() if name != command.name}
+    return Effect(msgspec.structs.replace(state, stores=stores))
+
+
+def accept_loss(state: ControlState, command: AcceptLoss, index: int) -> Effect:
+    """Take what is left of a store for all of it."""
+    known = _quorum_store(state, command.name)
+    return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, accepted_index=index))
+
+
+def empty_store(state: ControlState, command: EmptyStore, index: int) -> Effect:
+    """Have a store begin anew, as if it were made by this entry."""
+    known = _quorum_store(state, command.name)
+    return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, created_index=index))
+
+
+def _quorum_store(state: ControlState, name: str) -> StoreDefinition | Effect:
+    known = state.stores.get(name)
+    if known is None:
+        return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
+    if known.level is not Level.QUORUM:
+        return refused(state, Code.INVALID, f"store '{known.name}' is of level {known.level}, which waits for no majority")
+    return known
+
+
+def _with_store(state: ControlState, store: StoreDefinition) -> Effect:
+    return Effect(msgspec.structs.replace(state, stores={**state.stores, store.name: store}))
+
+
+def is_resolver_name(name: str) -> bool:
+    """Say whether a conflict resolver may have this name: it stands in the log, and in commands."""
+    return _RESOLVER.fullmatch(name) is not None
+
+
+def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
+    """Return what is wrong with a definition by itself."""
+    if not _NAME.fullmatch(command.name):
+        return Code.INVALID, (
+            f"a store's name has 1 to {STORE_NAME_MAX_BYTES} characters: a letter, then letters, digits, and any of _ . : -"
+        )
+    if _RESERVED.fullmatch(command.name):
+        return Code.RESERVED, f"the name '{command.name}' belongs to a store that is always there"
+    if command.level not in _LEVELS:
+        return Code.INVALID, f"a store's level is one of {', '.join(_LEVELS)}"
+    if not _POLICY.fullmatch(command.eviction):
+        return Code.INVALID, "that is no name of an eviction policy"
+    if command.level == Level.QUORUM and command.eviction != "none":
+        return Code.UNSUPPORTED, (
+            "a store of level quorum evicts nothing: at MAXMEMORY it refuses writes. Leave EVICTION out, or give its keys a TTL"
+        )
+    if not 0 <= command.replicas <= STORE_REPLICAS_MAX_COUNT:
+        return Code.INVALID, f"a store has at most {STORE_REPLICAS_MAX_COUNT} replicas"
+    if command.level == Level.RAFT and command.replicas:
+        return Code.INVALID, "a store of level raft is held by every member of the group; leave REPLICAS out"
+    if command.resolver and not is_resolver_name(command.resolver):
+        return Code.INVALID, "that is no name of a conflict resolver"
+    if command.resolver and command.level != Level.ASYNC:
+        return Code.UNSUPPORTED, f"a store of level {command.level} has no concurrent writes; leave CONFLICT out"
+    if not (0 <= command.maxmemory < _NUMBER_END and 0 <= command.ttl_ms < _NUMBER_END):
+        return Code.INVALID, "a number of bytes or milliseconds is out of range"
+    return None

@@ -1,0 +1,34 @@
+"""Libraries of functions: how they change the state."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hypercache.cluster_state.commands import Code
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.limits import LIBRARIES_MAX_BYTES
+from hypercache.scripting.libraries import twin_of
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.commands import ChangeLibraries
+    from hypercache.cluster_state.state import ControlState
+
+
+def change_libraries(state: ControlState, command: ChangeLibraries) -> Effect:
+    """Have libraries come and go."""
+    libraries = {} if command.clear else dict(state.libraries)
+    for name in command.drop:
+        if libraries.pop(name, None) is None:
+            return refused(state, Code.UNKNOWN, "Library not found")
+    for library in command.add:
+        if library.name in libraries and not command.replace:
+            return refused(state, Code.EXISTS, f"Library '{library.name}' already exists")
+        libraries[library.name] = library
+    twin = twin_of(libraries.values())
+    if twin:
+        return refused(state, Code.EXISTS, f"Function {twin} already exists")
+    if sum(len(library.code) for library in libraries.values()) > LIBRARIES_MAX_BYTES:
+        return refused(state, Code.FULL, f"the code of all libraries has at most {LIBRARIES_MAX_BYTES} bytes")
+    return Effect(state if libraries == state.libraries else msgspec.structs.replace(state, libraries=libraries))

@@ -1,0 +1,139 @@
+"""What `hypercache status` shows, as data for JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.ring_actions import PlanProgress
+from hypercache.cluster_state.state import NodeKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.cluster_state.state import ControlState, Member, Plan, RingMember, StoreDefinition
+
+_KINDS: Final = {NodeKind.CACHE: "cache", NodeKind.PROXY: "proxy", NodeKind.STORAGE: "storage"}
+_PHI_MAX: Final = 1000.0
+
+
+class GroupStatus(msgspec.Struct, frozen=True):
+    """One node's part in the Raft group, as of now."""
+
+    node_id: int
+    name: str = ""
+    role: str = "follower"  # what it is in its term: follower, pre-candidate, candidate or leader
+    leader: int = 0  # the leader as far as it knows; 0 for none
+    # `term`, `commit`, `applied`: of its log.
+    term: int = 0
+    commit: int = 0
+    applied: int = 0
+    # `voters`, `outgoing`, `learners`: the latest configuration in it.
+    voters: tuple[int, ...] = ()
+    outgoing: tuple[int, ...] = ()
+    learners: tuple[int, ...] = ()
+    match: Mapping[int, int] = {}  # on a leader, how far each follower has the log
+    suspects: Mapping[int, Collection[int]] = {}  # who is suspected, and by whom, as far as the node was told
+    phi: Mapping[int, float] = {}  # how suspicious each member's silence is to the node
+    disk_full: bool = False  # whether its disk takes nothing more
+    progress: Mapping[int, PlanProgress] = {}  # how far each node is with the plan that is under way, as far as the node was told
+    slots: Mapping[int, int] = {}  # how many slots each node holds by the active ring; empty where that is not known here
+
+
+def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
+    """Return what is known of the cluster here; in the same order whenever it is the same."""
+    return {
+        "cluster_id": state.cluster_id,
+        "node": {
+            "id": status.node_id,
+            "name": status.name,
+            "role": status.role,
+            "term": status.term,
+            "commit": status.commit,
+            "applied": status.applied,
+            "disk_full": status.disk_full,
+        },
+        "leader": status.leader,
+        "version": state.version,
+        "ring_version": state.ring_version,
+        "voters": list(status.voters),
+        "outgoing": list(status.outgoing),
+        "learners": list(status.learners),
+        "members": [_member(state.members[node_id], status) for node_id in sorted(state.members)],
+        "stores": [_store(state.stores[name]) for name in sorted(state.stores)],
+        "replicas": state.replicas,
+        "ring": _ring(state.ring),
+        "placement": state.placement,
+        "plan": None if state.plan is None else _plan(state, state.plan, status),
+    }
+
+
+def _ring(ring: Iterable[RingMember]) -> list[dict[str, int]]:
+    return [{"id": each.node_id, "vnodes": each.vnodes} for each in ring]
+
+
+def _plan(state: ControlState, plan: Plan, status: GroupStatus) -> dict[str, Any]:
+    return {
+        "index": plan.index,
+        "reason": plan.reason,
+        "target": _ring(target_of(state) or ()),
+        "progress": [
+            {
+                "id": node_id,
+                "slots_done": each.slots_done,
+                "slots_total": each.slots_total,
+                "records": each.records,
+                "bytes": each.bytes,
+            }
+            for node_id, each in sorted(status.progress.items())
+            if each.plan == plan.index
+        ],
+    }
+
+
+def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
+    node_id = member.node_id
+    own = node_id == status.node_id
+    return {
+        "id": node_id,
+        "name": member.name,
+        "type": _KINDS.get(member.node_type, str(member.node_type)),
+        "state": str(member.state),
+        "reason": member.reason,
+        "changed_ms": member.changed_ms,
+        "role": _role(node_id, status),
+        "address": member.address,
+        "client_address": member.client_address,
+        "cluster_client_address": member.cluster_client_address,
+        "boot": member.boot,
+        "vnodes": member.vnodes,
+        "level": member.is_in_sync,
+        "slots": status.slots.get(node_id),
+        "match": status.commit if own and status.leader == node_id else status.match.get(node_id),
+        "suspected_by": sorted(status.suspects.get(node_id, ())),
+        "phi": 0.0 if own else round(min(status.phi.get(node_id, 0.0), _PHI_MAX), 2),
+    }
+
+
+def _role(node_id: int, status: GroupStatus) -> str:
+    """Return a member's part in the group; "none" for one that has none."""
+    if node_id == status.leader:
+        return "leader"
+    if node_id in status.voters or node_id in status.outgoing:
+        return "voter"
+    return "learner" if node_id in status.learners else "none"
+
+
+def _store(store: StoreDefinition) -> dict[str, Any]:
+    return {
+        "name": store.name,
+        "level": str(store.level),
+        "replicas": store.replicas,
+        "maxmemory": store.maxmemory,
+        "eviction": store.eviction,
+        "ttl_ms": store.ttl_ms,
+        "resolver": store.resolver,
+    }

@@ -1,0 +1,103 @@
+# Work on long strings, which needs no lock of the interpreter's: whoever does it in a thread holds nobody up.
+# `hypercache.resp.commands.types.bit_kernels` has the same in Python.
+
+cdef extern from *:
+    """
+    static inline uint64_t hc_word(const uint8_t *at)
+    {
+        uint64_t word;
+        memcpy(&word, at, 8);
+        return word;
+    }
+
+    /* Counts in bytes for as long as these cannot overflow; compilers make vectors of it. */
+    static int64_t hc_ones(const uint8_t *at, size_t size)
+    {
+        int64_t total = 0;
+        size_t end = size / 8 * 8, next;
+        size_t done = 0;
+        while (done < end) {
+            uint64_t sum = 0;
+            next = done + 31 * 8 < end ? done + 31 * 8 : end;
+            for (; done < next; done += 8) {
+                uint64_t word = hc_word(at + done);
+                word -= word >> 1 & 0x5555555555555555ULL;
+                word = (word & 0x3333333333333333ULL) + (word >> 2 & 0x3333333333333333ULL);
+                sum += (word + (word >> 4)) & 0x0F0F0F0F0F0F0F0FULL;
+            }
+            sum = (sum & 0x00FF00FF00FF00FFULL) + (sum >> 8 & 0x00FF00FF00FF00FFULL);
+            total += sum * 0x0001000100010001ULL >> 48;
+        }
+        for (; done < size; done++)
+            total += __builtin_popcount(at[done]);
+        return total;
+    }
+
+    static void hc_combine(int operation, uint8_t *to, const uint8_t *with, size_t size)
+    {
+        size_t at;
+        switch (operation) {
+        case 0: for (at = 0; at < size; at++) to[at] &= with[at]; break;
+        case 1: for (at = 0; at < size; at++) to[at] |= with[at]; break;
+        case 2: for (at = 0; at < size; at++) to[at] ^= with[at]; break;
+        default: for (at = 0; at < size; at++) to[at] = ~with[at];
+        }
+    }
+
+    static size_t hc_skip(const uint8_t *at, size_t size, uint8_t dull)
+    {
+        uint64_t word = dull * 0x0101010101010101ULL;
+        size_t done = 0;
+        while (done + 8 <= size && hc_word(at + done) == word)
+            done += 8;
+        while (done < size && at[done] == dull)
+            done++;
+        return done;
+    }
+    """
+    int64_t hc_ones(const uint8_t* at, size_t size) noexcept nogil
+    void hc_combine(int operation, uint8_t* to, const uint8_t* other, size_t size) noexcept nogil
+    size_t hc_skip(const uint8_t* at, size_t size, uint8_t dull) noexcept nogil
+
+
+def count_ones(bytes text not None, size_t first, size_t end):
+    """Return how many bits are set from a byte to before another one."""
+    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
+    cdef int64_t count
+    end = min(end, <size_t>PyBytes_GET_SIZE(text))
+    with nogil:
+        count = hc_ones(at + first, end - first) if first < end else 0
+    return count
+
+
+def first_other(bytes text not None, size_t first, size_t end, uint8_t dull):
+    """Return the place of the first byte that is another one, from a place on; ``end`` where there is none before that."""
+    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
+    cdef size_t count
+    end = min(end, <size_t>PyBytes_GET_SIZE(text))
+    with nogil:
+        count = hc_skip(at + first, end - first, dull) if first < end else 0
+    return first + count
+
+
+def combined(bytes operation not None, list texts not None):
+    """Return what AND, OR, XOR or NOT makes of strings; a shorter one is followed by zeros."""
+    cdef int code = [b"AND", b"OR", b"XOR", b"NOT"].index(operation)
+    cdef size_t length = max(map(len, texts)), size
+    cdef bytes result = PyBytes_FromStringAndSize(NULL, length)
+    cdef uint8_t* to = <uint8_t*>PyBytes_AS_STRING(result)
+    cdef const uint8_t* other
+    cdef bint begun = False
+    for text in texts:
+        other = <const uint8_t*>PyBytes_AS_STRING(text)
+        size = PyBytes_GET_SIZE(text)
+        with nogil:
+            if begun or code == 3:
+                hc_combine(code, to, other, size)
+                if code == 0:
+                    memset(to + size, 0, length - size)
+            else:
+                memcpy(to, other, size)
+                memset(to + size, 0, length - size)
+        begun = True
+    return result

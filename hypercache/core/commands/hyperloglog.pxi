@@ -1,0 +1,265 @@
+# Commands on HyperLogLogs, which are strings; `hypercache.resp.commands.types.hll` says how these are made, and makes the same.
+
+cdef enum:
+    REGISTERS_COUNT = 1 << 14
+    RUN_BITS = 50
+    HLL_HEAD_BYTES = 16
+    DENSE_BYTES = HLL_HEAD_BYTES + REGISTERS_COUNT * 6 // 8
+    DENSE = 0
+    SPARSE = 1
+    SPARSE_HIGHEST = 32
+
+cdef extern from *:
+    """
+    static inline uint64_t hc_little(const uint8_t *at, size_t size)
+    {
+        uint64_t found = 0;
+        while (size--)
+            found = found << 8 | at[size];
+        return found;
+    }
+
+    /* MurmurHash64A */
+    static uint64_t hc_murmur(const uint8_t *at, size_t size)
+    {
+        const uint64_t multiplier = 0xC6A4A7935BD1E995ULL;
+        uint64_t found = 0xADC83B19ULL ^ size * multiplier, part;
+        for (; size >= 8; at += 8, size -= 8) {
+            part = hc_little(at, 8) * multiplier;
+            part = (part ^ part >> 47) * multiplier;
+            found = (found ^ part) * multiplier;
+        }
+        if (size)
+            found = (found ^ hc_little(at, size)) * multiplier;
+        found = (found ^ found >> 47) * multiplier;
+        return found ^ found >> 47;
+    }
+    """
+    uint64_t hc_murmur(const uint8_t* at, size_t size) noexcept nogil
+    int __builtin_ctzll(unsigned long long bits) noexcept nogil
+
+
+cdef bint open_registers(const uint8_t* at, size_t size, uint8_t* registers) noexcept nogil:
+    """Write a byte for each register; False where the string is none of these, or damaged."""
+    cdef const uint8_t* end = at + size
+    cdef uint32_t four
+    cdef int place = 0, count, number
+    if size < HLL_HEAD_BYTES or memcmp(at, b"HYLL", 4) or at[4] > SPARSE or (at[4] == DENSE and size != DENSE_BYTES):
+        return False
+    if at[4] == DENSE:
+        at += HLL_HEAD_BYTES
+        while place < REGISTERS_COUNT:
+            four = <uint32_t>at[0] | <uint32_t>at[1] << 8 | <uint32_t>at[2] << 16
+            registers[place] = four & 63
+            registers[place + 1] = four >> 6 & 63
+            registers[place + 2] = four >> 12 & 63
+            registers[place + 3] = four >> 18
+            place += 4
+            at += 3
+        return True
+    at += HLL_HEAD_BYTES
+    while at < end:
+        number = 0
+        if at[0] & 0x80:
+            number, count = (at[0] >> 2 & 31) + 1, (at[0] & 3) + 1
+        elif at[0] & 0x40:
+            if at + 1 == end:
+                return False
+            count = ((at[0] & 63) << 8 | at[1]) + 1
+            at += 1
+        else:
+            count = (at[0] & 63) + 1
+        at += 1
+        if place + count > REGISTERS_COUNT:
+            return False
+        memset(registers + place, number, count)
+        place += count
+    return place == REGISTERS_COUNT
+
+
+cdef size_t pack_runs(const uint8_t* registers, uint8_t* at, size_t most) noexcept nogil:
+    """Write registers as runs of equal ones; return how long that is, 0 where it is too long or one of them holds too much."""
+    cdef int place = 0, count, some
+    cdef uint8_t number
+    cdef size_t size = 0
+    while place < REGISTERS_COUNT:
+        number = registers[place]
+        count = <int>hc_skip(registers + place, REGISTERS_COUNT - place, number)
+        place += count
+        if number > SPARSE_HIGHEST or size > most:
+            return 0
+        if not number:
+            if count > 64:
+                at[size] = <uint8_t>(0x40 | (count - 1) >> 8)
+                size += 1
+            at[size] = <uint8_t>(count - 1)
+            size += 1
+        while number and count:
+            some = min(count, 4)
+            at[size] = <uint8_t>(0x80 | (number - 1) << 2 | (some - 1))
+            size += 1
+            count -= some
+    return size if size <= most else 0
+
+
+cdef void pack_registers(const uint8_t* registers, uint8_t* at) noexcept nogil:
+    """Write registers with 6 bits each."""
+    cdef uint32_t four
+    cdef int place
+    for place in range(0, REGISTERS_COUNT, 4):
+        four = registers[place] | registers[place + 1] << 6 | registers[place + 2] << 12 | registers[place + 3] << 18
+        at[0], at[1], at[2] = <uint8_t>four, <uint8_t>(four >> 8), <uint8_t>(four >> 16)
+        at += 3
+
+
+cdef void tally(const uint8_t* registers, int* counts) noexcept nogil:
+    """Count how many registers hold each number."""
+    cdef int[4][64] tables
+    cdef int place = 0, number
+    memset(tables, 0, sizeof(tables))
+    # Equal ones next to each other would wait for each other in one table.
+    while place < REGISTERS_COUNT:
+        tables[0][registers[place]] += 1
+        tables[1][registers[place + 1]] += 1
+        tables[2][registers[place + 2]] += 1
+        tables[3][registers[place + 3]] += 1
+        place += 4
+    for number in range(64):
+        counts[number] = tables[0][number] + tables[1][number] + tables[2][number] + tables[3][number]
+
+
+cdef bint tally_runs(const uint8_t* at, size_t size, int* counts) noexcept nogil:
+    """Do so for a sparse one without a look at each; False where it is none, or damaged."""
+    cdef const uint8_t* end = at + size
+    cdef int place = 0, count, number
+    if size < HLL_HEAD_BYTES or memcmp(at, b"HYLL", 4) or at[4] != SPARSE:
+        return False
+    memset(counts, 0, 64 * sizeof(int))
+    at += HLL_HEAD_BYTES
+    while at < end:
+        number = 0
+        if at[0] & 0x80:
+            number, count = (at[0] >> 2 & 31) + 1, (at[0] & 3) + 1
+        elif at[0] & 0x40:
+            if at + 1 == end:
+                return False
+            count = ((at[0] & 63) << 8 | at[1]) + 1
+            at += 1
+        else:
+            count = (at[0] & 63) + 1
+        at += 1
+        place += count
+        counts[number] += count
+    return place == REGISTERS_COUNT
+
+
+cdef int64_t estimate(int* counts) noexcept nogil:
+    """Return about how many different texts there were."""
+    cdef double total = REGISTERS_COUNT, z
+    cdef int number
+    if counts[0] == REGISTERS_COUNT:
+        return 0
+    z = total * tau((total - counts[RUN_BITS + 1]) / total)
+    for number in range(RUN_BITS, 0, -1):
+        z = (z + counts[number]) * 0.5
+    z += total * sigma(counts[0] / total)
+    return <int64_t>(0.721347520444481703680 * total * total / z + 0.5)
+
+
+cdef double sigma(double x) noexcept nogil:
+    cdef double y = 1, z = x, before = -1
+    while before != z:
+        x *= x
+        before = z
+        z += x * y
+        y += y
+    return z
+
+
+cdef double tau(double x) noexcept nogil:
+    cdef double y = 1, z = 1 - x, before = -1
+    if x == 0 or x == 1:
+        return 0
+    while before != z:
+        x = sqrt(x)
+        before = z
+        y *= 0.5
+        z -= (1 - x) * (1 - x) * y
+    return z / 3
+
+
+cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) except -1:
+    """Run PFADD, PFCOUNT or PFMERGE; False where Python must, and nothing has changed."""
+    cdef Table table = engine.table
+    cdef uint8_t* registers = <uint8_t*>engine.core.scratch
+    cdef uint8_t* others = registers + REGISTERS_COUNT
+    cdef Request[KEYS_COUNT] keys
+    cdef Record* records[KEYS_COUNT]
+    cdef int op = request.op, at, place, count = 1
+    cdef bint dense = False, changed = False
+    cdef int[64] counts
+    cdef uint64_t hashed
+    cdef uint8_t run
+    cdef Argument text
+    if request.count > KEYS_COUNT or (engine.core.grows[op] and not engine.has_room()):
+        return False
+    keys[0] = request[0]
+    if op != PFADD:
+        count = engine.prepare_keys(request, 1, 1, keys)
+    for at in range(count):
+        if not engine.find(&keys[at], &records[at]) or (records[at] != NULL and records[at].value_size & PACKED):
+            return False
+    if op == PFCOUNT and count == 1 and records[0] != NULL:
+        if tally_runs(<uint8_t*>value_at(records[0]), records[0].value_size, counts):
+            engine.count_look(records[0])
+            table.count_use(records[0])
+            add_number(out, c":", estimate(counts))
+            return True
+    memset(registers, 0, REGISTERS_COUNT)
+    for at in range(count):
+        if records[at] == NULL:
+            continue
+        if not open_registers(<uint8_t*>value_at(records[at]), records[at].value_size, others if at else registers):
+            return False
+        dense = dense or value_at(records[at])[4] == DENSE
+        for place in range(REGISTERS_COUNT if at else 0):
+            registers[place] = max(registers[place], others[place])
+    if op == PFADD:
+        changed = records[0] == NULL
+        for at in range(2, request.count):
+            hashed = hc_murmur(<const uint8_t*>a[at].at, a[at].size)
+            place, run = hashed & (REGISTERS_COUNT - 1), __builtin_ctzll(hashed >> 14 | 1ULL << RUN_BITS) + 1
+            if registers[place] < run:
+                registers[place] = run
+                changed = True
+    if op != PFCOUNT and (changed or op == PFMERGE):
+        text.at, text.size = <const char*>others, write_log(engine, registers, others, dense)
+        if op == PFADD and table.dirty is not None and text.size >= AMENDED_VALUE_BYTES:
+            return False
+    for at in range(count):
+        engine.count_look(records[at])
+        if records[at] != NULL:
+            table.count_use(records[at])
+    if op == PFCOUNT:
+        tally(registers, counts)
+        add_number(out, c":", estimate(counts))
+        return True
+    if changed or op == PFMERGE:
+        engine.set(&a[1], &text, 0 if records[0] == NULL else deadline_of(records[0]), request.slot, request.hashed)
+    if op == PFADD:
+        add_number(out, c":", changed)
+    else:
+        add(out, b"+OK\r\n", 5)
+    return True
+
+
+cdef size_t write_log(Engine engine, const uint8_t* registers, uint8_t* at, bint dense) except 0:
+    """Write a HyperLogLog, sparse where it may be; return how long it is."""
+    cdef size_t size = 0, most = max(<Py_ssize_t>HLL_HEAD_BYTES, <Py_ssize_t>engine.core.server.packing.hll_sparse_max_bytes)
+    if not dense:
+        size = pack_runs(registers, at + HLL_HEAD_BYTES, most - HLL_HEAD_BYTES)
+    if not size:
+        pack_registers(registers, at + HLL_HEAD_BYTES)
+    memcpy(at, b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80", HLL_HEAD_BYTES)
+    at[4] = SPARSE if size else DENSE
+    return HLL_HEAD_BYTES + size if size else DENSE_BYTES

@@ -1,0 +1,248 @@
+# Consumers of streams, and what is pending there, as `hypercache.resp.commands.streams.groups` has them.
+
+cdef bint settle_entry(object group, tuple entry) except -1:
+    """Do what `Group.settle` does."""
+    pending = (<dict>group.pending).get(entry)
+    if pending is None:
+        return False
+    group.pending.take(entry)
+    (<dict>group.consumers)[pending.consumer].pending.take(entry)
+    return True
+
+
+cdef int put_pending(object deliveries, tuple entry, object pending) except -1:
+    """Do what `Deliveries.put` does."""
+    cdef list order = deliveries.order
+    if entry in <dict>deliveries or (order and not entry > order[len(order) - 1]):
+        deliveries.put(entry, pending)
+    else:
+        order.append(entry)
+        PyDict_SetItem(deliveries, entry, pending)
+    return 0
+
+
+cdef int deliver(object value, object group, bytes name, list found, int64_t now) except -1:
+    """Have entries be pending at a consumer."""
+    cdef tuple entry
+    cdef bint sure = value.deleted_id == ZERO and group.entries_read != UNKNOWN
+    consumer = (<dict>group.consumers).get(name)
+    if consumer is None:
+        consumer = group.consumer(name, now)
+    consumer.seen_ms = now
+    for entry, _ in found:
+        if sure:
+            group.entries_read += 1
+        elif group.entries_read != UNKNOWN and not value.has_gap_from(entry):
+            group.entries_read += 1
+        elif value.added:
+            group.entries_read = value.place_of(entry)
+        group.last_id = entry
+        settle_entry(group, entry)
+        pending = Pending(name, now, 1)
+        put_pending(group.pending, entry, pending)
+        put_pending(consumer.pending, entry, pending)
+    return 0
+
+
+cdef tuple row_of(object value, tuple entry):
+    """Do what `Stream.get` does."""
+    cdef Py_ssize_t number, at
+    return (<list>value.nodes[number].rows)[at] if find_entry(value, entry, &number, &at) else None
+
+
+cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+    """Run XPENDING, XCLAIM or XAUTOCLAIM; False where Python must, and nothing has changed."""
+    cdef size_t replies = out.size
+    cdef bint done
+    group = (<dict>value.groups).get(text_of(&a[2])) if request.count > 2 else None
+    if group is None:
+        return False
+    if request.op != XPENDING:
+        return claim(engine, request, a, record, value, group, out)
+    if request.count == 3:
+        done = sum_pending(group, out)
+    else:
+        done = list_pending(engine, request, a, group, out)
+    if not done:
+        out.size = replies
+        return False
+    engine.table.hits += 1
+    engine.table.count_use(record)
+    return True
+
+
+cdef bint sum_pending(object group, Output* out) except -1:
+    """Run ``XPENDING key group``."""
+    cdef char[NUMBER_MAX_BYTES] digits
+    cdef list names
+    if not <dict>group.pending:
+        return False
+    names = [name for name in sorted(<dict>group.consumers) if <dict>(<dict>group.consumers)[name].pending]
+    add(out, b"*4\r\n", 4)
+    add_number(out, c":", len(<dict>group.pending))
+    add_id(out, next(group.pending.within()))
+    add_id(out, group.pending.last_id)
+    add_number(out, c"*", len(names))
+    for name in names:
+        add(out, b"*2\r\n", 4)
+        add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
+        add_bulk(out, digits, number_text(len(<dict>(<dict>group.consumers)[name].pending), digits))
+    return True
+
+
+cdef bint list_pending(Engine engine, Request* request, Argument* a, object group, Output* out) except -1:
+    """Run ``XPENDING key group first last count [consumer]``."""
+    cdef int64_t most = 0, elapsed
+    cdef list found = []
+    pending = group.pending
+    if not 6 <= request.count <= 7 or not to_int64(a[5].at, a[5].size, &most) or most <= 0:
+        return False
+    first, last = id_in(&a[3]), id_in(&a[4])
+    if first is None or last is None:
+        return False
+    if request.count == 7:
+        consumer = (<dict>group.consumers).get(text_of(&a[6]))
+        if consumer is None:
+            return False
+        pending = consumer.pending
+    for entry in pending.within(first, last):
+        found.append(entry)
+        if len(found) == most:
+            break
+    add_number(out, c"*", len(found))
+    for entry in found:
+        each = (<dict>pending)[entry]
+        elapsed = engine.table.now - <int64_t>each.time_ms
+        add(out, b"*4\r\n", 4)
+        add_id(out, entry)
+        add_bulk(out, PyBytes_AS_STRING(each.consumer), PyBytes_GET_SIZE(each.consumer))
+        add_number(out, c":", max(<int64_t>0, elapsed))
+        add_number(out, c":", each.count)
+    return True
+
+
+cdef int take_over(object group, tuple entry, object pending, bytes name, int64_t now, bint counts) except -1:
+    """Have an entry be pending at another consumer, or anew at the same."""
+    count = pending.count + counts
+    consumer = group.consumer(name, now)
+    if pending.consumer == name:
+        pending.time_ms, pending.count = now, count
+        return 0
+    settle_entry(group, entry)
+    pending = Pending(name, now, count)
+    put_pending(group.pending, entry, pending)
+    return put_pending(consumer.pending, entry, pending)
+
+
+cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, object value, object group, Output* out) except -1:
+    """Run ``XCLAIM key group consumer idle-milliseconds id … [JUSTID]`` or ``XAUTOCLAIM … first [COUNT count] [JUSTID]``."""
+    cdef int count = request.count, at = 5
+    cdef int64_t idle = 0, most = 100, now = engine.table.now, tried = 0
+    cdef bint just_ids, searches = request.op == XAUTOCLAIM, touched = False
+    cdef list found = [], gone = [], by = None
+    cdef tuple behind = ZERO
+    if count < 6 or not to_int64(a[4].at, a[4].size, &idle):
+        return False
+    just_ids = is_word(&a[count - 1], b"JUSTID", 6)
+    count -= just_ids
+    if searches:
+        first = read_id(&a[5]) or (ZERO if a[5].size == 1 and a[5].at[0] == c"-" else None)
+        if count == 8:
+            if not is_word(&a[6], b"COUNT", 5) or not to_int64(a[7].at, a[7].size, &most) or not 0 < most < 1 << 30:
+                return False
+        elif count != 6:
+            return False
+        if first is None:
+            return False
+        ids = group.pending.within(first)
+    else:
+        ids = []
+        while at < count:
+            entry = id_in(&a[at])
+            if entry is None or a[at].size == 1:
+                return False
+            ids.append(entry)
+            at += 1
+    name = text_of(&a[3])
+    for entry in ids:
+        if searches and (tried == 10 * most or len(found) + len(gone) == most):
+            behind = entry
+            break
+        tried += 1
+        row, pending = row_of(value, entry), (<dict>group.pending).get(entry)
+        if row is None:
+            if settle_entry(group, entry):
+                touched = True
+                gone.append(entry)
+        elif pending is not None and (idle <= 0 or now - <int64_t>pending.time_ms >= idle):
+            take_over(group, entry, pending, name, now, not just_ids)
+            touched = True
+            found.append((entry, row))
+    engine.table.hits += 1
+    if touched:
+        if engine.table.dirty is not None:
+            by = [b"hypercache.at", b"%d" % now, *engine.list_of(request)]
+        take_back(engine, &a[1], request.slot, request.hashed, record, value, by)
+    else:
+        engine.table.count_use(record)
+    if searches:
+        add(out, b"*3\r\n", 4)
+        add_id(out, behind)
+    if just_ids:
+        answer_ids([entry for entry, _ in found], out)
+    else:
+        answer_rows(found, out)
+    if searches:
+        answer_ids(gone, out)
+    return True
+
+
+cdef int answer_ids(list ids, Output* out) except -1:
+    add_number(out, c"*", len(ids))
+    for entry in ids:
+        add_id(out, entry)
+    return 0
+
+
+cdef bint read_again(
+    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t most, Output* out
+) except -1:
+    """Answer what a consumer has had and not acknowledged: XREADGROUP with an id."""
+    cdef int64_t now = engine.table.now
+    cdef list found = [], by = None
+    after = read_id(key + 1)
+    if after is None or after[1] == LAST[1]:
+        return False
+    name = text_of(who + 1)
+    pending = group.consumer(name, now).pending
+    for entry in pending.within((after[0], after[1] + 1)):
+        found.append(entry)
+        if len(found) == most:
+            break
+    if engine.table.dirty is not None:
+        by = [b"hypercache.at", b"%d" % now, b"xreadgroup", b"group", text_of(who), name]
+        by += [b"count", b"%d" % most, b"streams", text_of(key), b"%d-%d" % after]
+    if engine.resp3:
+        add(out, b"%1\r\n", 4)
+    else:
+        add(out, b"*1\r\n*2\r\n", 8)
+    add_bulk(out, key.at, key.size)
+    add_number(out, c"*", len(found))
+    for entry in found:
+        row = row_of(value, entry)
+        if row is None:
+            # It was deleted meanwhile.
+            add(out, b"*2\r\n", 4)
+            add_id(out, entry)
+            if engine.resp3:
+                add(out, b"_\r\n", 3)
+            else:
+                add(out, b"*-1\r\n", 5)
+            continue
+        each = (<dict>pending)[entry]
+        each.time_ms = now
+        each.count += 1
+        answer_row(entry, row, out)
+    engine.table.hits += 1
+    take_back(engine, key, request.slot, request.hashed, record, value, by)
+    return True

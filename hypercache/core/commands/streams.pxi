@@ -1,0 +1,380 @@
+# Commands on streams, which are objects of Python's; what is usual of them costs little here.
+
+cdef enum:
+    ID_MAX_BYTES = 2 * NUMBER_MAX_BYTES
+
+cdef int64_t STREAM_BYTES = Stream().size
+cdef int64_t ROW_BYTES = ENTRY_BYTES
+cdef int64_t DELIVERY_BYTES = PENDING_BYTES
+
+
+cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+    """Run a command; False where Python must, and nothing has changed."""
+    if request.op == XADD:
+        return not engine.table.copies and append_entry(engine, request, a, record, value, out)
+    if request.op in (XDEL, XACK, XTRIM):
+        return not engine.table.copies and shorten(engine, request, a, record, value, out)
+    if XPENDING <= request.op <= XAUTOCLAIM:
+        return not engine.table.copies and run_on_group(engine, request, a, record, value, out)
+    if request.op == XLEN:
+        if request.count != 2:
+            return False
+        add_number(out, c":", len(value))
+    elif not answer_entries(request, a, value, out):
+        return False
+    engine.table.hits += 1
+    engine.table.count_use(record)
+    return True
+
+
+cdef int add_id(Output* out, tuple entry) except -1:
+    """Add an id as a bulk string."""
+    cdef char[ID_MAX_BYTES] text
+    cdef int size = unsigned_text(entry[0], text)
+    text[size] = c"-"
+    size += 1 + unsigned_text(entry[1], text + size + 1)
+    return add_bulk(out, text, size)
+
+
+cdef inline int unsigned_text(uint64_t number, char* text) noexcept nogil:
+    """Write a number that may have 64 bits; return how long it is."""
+    cdef int size = 0
+    if number > <uint64_t>INT64_MOST:
+        size = number_text(<int64_t>(number // 10), text)
+        text[size] = <char>(c"0" + number % 10)
+        return size + 1
+    return number_text(<int64_t>number, text)
+
+
+cdef int64_t stream_weight(object value) except -1:
+    """Return what `Stream.size` is."""
+    cdef int64_t size = <int64_t>value._bytes + STREAM_BYTES
+    for group in (<dict>value.groups).values():
+        size += len(<dict>group.pending) * DELIVERY_BYTES
+    return size
+
+
+cdef int add_row(object value, tuple entry, tuple row, object packing) except -1:
+    """Do what `Stream.add` does."""
+    cdef list nodes = value.nodes
+    cdef int64_t packed = 0, most = packing.stream_node_max_entries, most_bytes = packing.stream_node_max_bytes
+    cdef object node = nodes[len(nodes) - 1] if nodes else None
+    for text in row:
+        packed += PyBytes_GET_SIZE(text)
+    if node is None or (most and <int64_t>node.added >= most) or <int64_t>node.size + packed >= (most_bytes or 1 << 30):
+        node = StreamNode([], [])
+        nodes.append(node)
+    (<list>node.ids).append(entry)
+    (<list>node.rows).append(row)
+    node.added += 1
+    node.size += packed + 2 * len(row) + 8
+    value._count += 1
+    value._bytes += ROW_BYTES + len(row) * _TEXT_BYTES + packed
+    value.added += 1
+    value.last_id = entry
+    return 0
+
+
+cdef struct Trim:
+    # How many entries may stay, -1 for all; the lowest id that may, NULL for any; whether whole nodes alone go.
+    int64_t most
+    Argument* lowest
+    bint inexact
+
+
+cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
+    """Read ``MAXLEN|MINID [=|~] threshold``, if that stands there; return the place behind it, -1 where that is for Python."""
+    cdef bint by_id = at + 1 < count and is_word(&a[at], b"MINID", 5)
+    trim.most, trim.lowest, trim.inexact = -1, NULL, False
+    if not by_id and not (at + 1 < count and is_word(&a[at], b"MAXLEN", 6)):
+        return at
+    at += 1
+    if at + 1 < count and a[at].size == 1 and a[at].at[0] in (c"~", c"="):
+        trim.inexact = a[at].at[0] == c"~"
+        at += 1
+    if by_id:
+        trim.lowest = &a[at]
+        return at + 1 if read_id(&a[at]) is not None else -1
+    return at + 1 if to_int64(a[at].at, a[at].size, &trim.most) and trim.most >= 0 else -1
+
+
+cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
+    """Do what `hypercache.resp.commands.streams.entries.Trim.apply` does; most often nothing goes, which is seen here."""
+    cdef int64_t limit = 0
+    cdef list ids
+    if (trim.most < 0 and trim.lowest == NULL) or not value.nodes:
+        return 0
+    ids = (<list>value.nodes)[0].ids
+    lowest = None if trim.lowest == NULL else read_id(trim.lowest)
+    if lowest is None and len(value) - (len(ids) if trim.inexact else 1) < trim.most:
+        return 0
+    if lowest is not None and not ids[len(ids) - 1 if trim.inexact else 0] < lowest:
+        return 0
+    if trim.inexact:
+        limit = trim_limit(engine.core.server.packing)
+    return value.trim(trim.most if lowest is None else None, lowest, whole_nodes=trim.inexact, limit=limit)
+
+
+cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on a stream that is there."""
+    cdef Table table = engine.table
+    cdef int count = request.count, at, place
+    cdef Trim trim
+    cdef uint64_t milliseconds = table.now
+    cdef list command, row = []
+    at = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
+    if at < 0 or at + 2 >= count or (count - at) % 2 == 0 or is_awaited(engine, &a[1]):
+        return False
+    last = value.last_id
+    if a[at].size != 1 or a[at].at[0] != c"*":
+        entry = read_id(&a[at])
+        if entry is None or not entry > last:
+            return False
+    elif milliseconds > <uint64_t>last[0]:
+        entry = (milliseconds, 0)
+    elif last[1] < LAST[1]:
+        entry = (last[0], last[1] + 1)
+    else:
+        return False
+    for place in range(at + 1, count):
+        row.append(engine.reader.text_of(&a[place]))
+    add_row(value, entry, tuple(row), engine.core.server.packing)
+    trimmed = apply_trim(engine, &trim, value)
+    table.hits += 1
+    command = None
+    if table.dirty is not None:
+        # With the id that it has got.
+        command = [b"xadd", text_of(&a[1]), b"%d-%d" % entry, *row]
+        if trimmed:
+            command[2:2] = [b"maxlen", b"%d" % len(value)]
+    take_back(engine, &a[1], request.slot, request.hashed, record, value, command)
+    add_id(out, entry)
+    return True
+
+
+cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* at) except -1:
+    """Find the node in which an entry is, and its place there; False where there is none."""
+    cdef list nodes = value.nodes, ids
+    cdef Py_ssize_t low = 0, high = len(nodes), middle
+    while low < high:
+        middle = (low + high) // 2
+        if (<list>nodes[middle].ids)[0] > entry:
+            high = middle
+        else:
+            low = middle + 1
+    if not low:
+        return False
+    ids = nodes[low - 1].ids
+    number[0], at[0] = low - 1, bisect_left(ids, entry)
+    return at[0] < len(ids) and ids[at[0]] == entry
+
+
+cdef bint delete_entry(object value, tuple entry) except -1:
+    """Do what `Stream.delete` does."""
+    cdef Py_ssize_t number, at
+    cdef int64_t taken
+    if not find_entry(value, entry, &number, &at):
+        return False
+    node = (<list>value.nodes)[number]
+    row = (<list>node.rows).pop(at)
+    taken = ROW_BYTES + len(<tuple>row) * _TEXT_BYTES
+    for text in <tuple>row:
+        taken += PyBytes_GET_SIZE(text)
+    value._bytes -= taken
+    value._count -= 1
+    del (<list>node.ids)[at]
+    if not <list>node.ids:
+        del (<list>value.nodes)[number]
+    if entry > value.deleted_id:
+        value.deleted_id = entry
+    return True
+
+
+cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+    """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN|MINID [=|~] threshold``."""
+    cdef int op = request.op, at = 3 if op == XACK else 2
+    cdef int64_t gone = 0
+    cdef Trim trim
+    cdef list ids = []
+    cdef list by = None
+    if request.count <= at:
+        return False
+    if op == XTRIM:
+        if read_trim(a, at, request.count, &trim) != request.count:
+            return False
+        gone = apply_trim(engine, &trim, value)
+    else:
+        while at < request.count:
+            entry = id_in(&a[at])
+            if entry is None or a[at].size == 1:
+                return False
+            ids.append(entry)
+            at += 1
+        if op == XDEL:
+            for entry in ids:
+                gone += delete_entry(value, entry)
+        else:
+            group = (<dict>value.groups).get(text_of(&a[2]))
+            if group is not None:
+                for entry in ids:
+                    gone += settle_entry(group, entry)
+    engine.table.hits += 1
+    if gone:
+        if engine.table.dirty is not None:
+            by = [b"xtrim", text_of(&a[1]), b"maxlen", b"%d" % len(value)] if op == XTRIM else engine.list_of(request)
+        take_back(engine, &a[1], request.slot, request.hashed, record, value, by)
+    else:
+        engine.table.count_use(record)
+    add_number(out, c":", gone)
+    return True
+
+
+cdef bint names_one_stream(Request* request, Argument* a) noexcept nogil:
+    """Say whether one stream is read alone: then its key is the last but one of the arguments."""
+    return request.count >= 4 and is_word(&a[request.count - 3], b"STREAMS", 7)
+
+
+cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out) except -1:
+    """Run ``XREAD`` or ``XREADGROUP GROUP group consumer`` with ``[COUNT count] [BLOCK milliseconds] STREAMS key id``."""
+    cdef Table table = engine.table
+    cdef int op = request.op, count = request.count, at = 4 if op == XREADGROUP else 1, place
+    cdef int64_t most = 0, milliseconds
+    cdef bint waits = False, is_new
+    cdef Argument* key = &a[count - 2]
+    cdef Request one = request[0]
+    cdef Record* record
+    cdef list found
+    if not names_one_stream(request, a) or (op == XREADGROUP and (count < 7 or not is_word(&a[1], b"GROUP", 5))):
+        return False
+    while at < count - 3:
+        if at + 1 < count - 3 and is_word(&a[at], b"COUNT", 5) and to_int64(a[at + 1].at, a[at + 1].size, &most) and most > 0:
+            at += 2
+        elif (
+            at + 1 < count - 3 and is_word(&a[at], b"BLOCK", 5) and to_int64(a[at + 1].at, a[at + 1].size, &milliseconds) and milliseconds >= 0
+        ):
+            waits = True
+            at += 2
+        else:
+            return False
+    is_new = a[count - 1].size == 1 and a[count - 1].at[0] == c">"
+    if is_new and op == XREAD:
+        return False
+    one.first += count - 3
+    if not engine.find(&one, &record) or record == NULL or record.value_size != OBJECT:
+        return False
+    value = value_of(record)
+    if type(value) is not Stream or (op == XREADGROUP and table.copies):
+        return False
+    if op == XREAD:
+        after = read_id(&a[count - 1])
+        if after is None:
+            return False
+    else:
+        group = (<dict>value.groups).get(text_of(&a[2]))
+        if group is None:
+            return False
+        if not is_new:
+            return not waits and read_again(engine, &one, &a[2], key, record, value, group, most, out)
+        after = group.last_id
+    found = rows_behind(value, after, most)
+    if not found and waits:
+        return False
+    table.hits += 1
+    if not found:
+        table.count_use(record)
+        if engine.resp3:
+            add(out, b"_\r\n", 3)
+        else:
+            add(out, b"*-1\r\n", 5)
+        return True
+    if op == XREADGROUP:
+        deliver(value, group, text_of(&a[3]), found, table.now)
+        by = None
+        if table.dirty is not None:
+            by = [b"hypercache.at", b"%d" % table.now, b"xreadgroup", b"group", text_of(&a[2]), text_of(&a[3])]
+            by += [b"count", b"%d" % most, b"streams", text_of(key), b">"]
+        take_back(engine, key, request.slot, request.hashed, record, value, by)
+    else:
+        table.count_use(record)
+    if engine.resp3:
+        add(out, b"%1\r\n", 4)
+    else:
+        add(out, b"*1\r\n*2\r\n", 8)
+    add_bulk(out, key.at, key.size)
+    answer_rows(found, out)
+    return True
+
+
+cdef object read_id(Argument* text):
+    """Read an id, or milliseconds alone; None where that is for Python."""
+    cdef int64_t milliseconds = 0
+    if to_int64(text.at, text.size, &milliseconds) and milliseconds >= 0:
+        return milliseconds, 0
+    return None if text.size == 1 else id_in(text)
+
+
+cdef list rows_behind(object value, tuple after, int64_t most):
+    """Return the entries behind an id, so many at most; 0 for all."""
+    cdef list nodes = value.nodes, ids, found = []
+    cdef Py_ssize_t low = 0, high = len(nodes), middle, at
+    if not nodes or not (<list>nodes[high - 1].ids)[len(<list>nodes[high - 1].ids) - 1] > after:
+        return found
+    while low < high:
+        middle = (low + high) // 2
+        if (<list>nodes[middle].ids)[0] > after:
+            high = middle
+        else:
+            low = middle + 1
+    for middle in range(max(<Py_ssize_t>0, low - 1), len(nodes)):
+        ids = nodes[middle].ids
+        for at in range(bisect_right(ids, after) if middle < low else 0, len(ids)):
+            found.append((ids[at], (<list>nodes[middle].rows)[at]))
+            if len(found) == most:
+                return found
+    return found
+
+
+cdef int answer_rows(list found, Output* out) except -1:
+    add_number(out, c"*", len(found))
+    for entry, row in found:
+        answer_row(entry, row, out)
+    return 0
+
+
+cdef int answer_row(tuple entry, tuple row, Output* out) except -1:
+    add(out, b"*2\r\n", 4)
+    add_id(out, entry)
+    add_number(out, c"*", len(row))
+    for text in row:
+        add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+    return 0
+
+
+cdef bint answer_entries(Request* request, Argument* a, object value, Output* out) except -1:
+    """Run ``XRANGE key first last [COUNT count]``, or XREVRANGE, with ``-``, ``+`` and whole ids."""
+    cdef int count = request.count
+    cdef int64_t most = 0
+    cdef bint reverse = request.op == XREVRANGE
+    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].at, a[5].size, &most) or most <= 0):
+        return False
+    first = id_in(&a[3] if reverse else &a[2])
+    last = id_in(&a[2] if reverse else &a[3])
+    if first is None or last is None:
+        return False
+    entries = value.range(first, last, most, reverse=reverse)
+    answer_rows(entries, out)
+    return True
+
+
+cdef object id_in(Argument* text):
+    """Read an id; None where that is for Python."""
+    cdef int64_t milliseconds = 0, number = 0
+    cdef const char* dash
+    if text.size == 1 and text.at[0] in (c"-", c"+"):
+        return ZERO if text.at[0] == c"-" else LAST
+    dash = <const char*>memchr(text.at, c"-", text.size)
+    if dash == NULL or not to_int64(text.at, dash - text.at, &milliseconds):
+        return None
+    if not to_int64(dash + 1, text.at + text.size - dash - 1, &number) or milliseconds < 0 or number < 0:
+        return None
+    return milliseconds, number

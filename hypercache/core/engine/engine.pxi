@@ -1,0 +1,859 @@
+# Requests of clients, run on the table of the selected store.
+#
+# A connection has an engine of each kind: this one, and `hypercache.resp.execution.engine.Engine`. What this one does not know, or what
+# anything but the table decides about, goes to the other in its place within the pipeline.
+
+
+@cython.final
+cdef class Engine:
+    """Runs the requests of one connection.
+
+    Args:
+        core: what the engines of the node share.
+        session: the connection's state.
+        other: runs what this engine does not.
+        parser: reads what is unusual.
+        replies_max: how many bytes of replies one read may have before they must go out.
+
+    Attributes:
+        stalled, waiting, behind, in_pieces: as `hypercache.resp.execution.engine.Engine` has them.
+    """
+
+    cdef Core core
+    cdef object session, other, parser, store, router
+    # 1 for each slot of the store whose commands run here; NULL where all do.
+    cdef object owned
+    cdef const uint8_t* owns
+    # What it depends on: while these are the same objects, so is that.
+    cdef object ring, view, handover, waiting
+    # The primary of each slot, where requests leave with those of others; None where nobody has asked. What is under way of them.
+    cdef tuple primaries
+    cdef PendingBatch pending
+    # What `Core.allowed_by` says of the client's user, and what keys may begin with; NULL where all commands may run.
+    cdef object rights, allowed
+    cdef const uint8_t* allows
+    cdef const char* prefixes[PREFIXES_MAX_COUNT]
+    cdef size_t[PREFIXES_MAX_COUNT] prefix_sizes
+    cdef int prefixes_count
+    cdef Reader reader
+    cdef Table table
+    # The commands since MULTI; None where there was none, or Python has them.
+    cdef Queue queue
+    # What was read and not run: the rest of a request must come, or something must happen first.
+    cdef char* held
+    cdef size_t held_size, held_room
+    # A long argument that is yet to come whole is written where it stays; how much of it has come, with the end of its line.
+    cdef bytes arriving
+    cdef size_t arrived
+    # `relays`: it would be plain, and the router sends all commands on.
+    cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
+    # Whether `run_through` has its pending batch leave.
+    cdef bint feeding
+    cdef int64_t runs, last_ms
+    cdef size_t replies_max
+    cdef int last_op
+    cdef public bint in_pieces
+    # Long strings among the replies, each with how much of the others comes before it; None where there are none.
+    cdef list long_texts
+    cdef size_t long_bytes
+
+    def __cinit__(self, Core core, session, other, parser, size_t replies_max):
+        self.replies_max = replies_max
+        self.core = core
+        self.session = session
+        self.other = other
+        self.parser = parser
+        self.reader = Reader()
+        self.last_op = -1
+        other.in_pieces = True
+        self.look_again()
+
+    def __dealloc__(self):
+        free(self.held)
+
+    @property
+    def stalled(self):
+        """Whether requests wait: for a pause to end, for replies, or for large ones to go out; `feed` with nothing tries again."""
+        return self.waits or (self.large and self.held_size > 0)
+
+    @property
+    def waiting(self):
+        """Whether those that wait do so for replies that come later."""
+        return self.waits and (self.pending is not None or self.other.waiting)
+
+    @property
+    def behind(self):
+        """Whether something was read while requests waited."""
+        return self.waits and self.held_size > 0
+
+    @property
+    def buffered_bytes(self):
+        """How many bytes are held that were read and not run."""
+        return self.held_size + self.arrived + self.reader.texts_bytes()
+
+    def finish(self):
+        """Run nothing more but what waits for its replies already."""
+        self.finishing = True
+        self.other.finish()
+
+    def close(self):
+        """Let go of all that is held for the connection: it is gone."""
+        free(self.held)
+        self.held = NULL
+        self.held_size = self.held_room = 0
+        self.arriving = None
+        self.arrived = 0
+        self.reader = Reader()
+        self.pending = None
+        self.other.close()
+
+    def note(self):
+        """Tell the session what was run here."""
+        session = self.session
+        if self.runs:
+            session.commands += self.runs
+            if self.last_op >= 0:
+                session.last_command = self.core.entries[self.last_op].name
+            self.runs, self.last_op = 0, -1
+        session.last_ms = max(session.last_ms, self.last_ms)
+
+    def feed(self, bytes data not None, int64_t now_ms):
+        """Run what was read; return all replies, joined, or long ones in pieces where these are taken."""
+        cdef Output out = self.core.take_output()
+        try:
+            # Whoever calls this may have changed the session.
+            self.look_again()
+            self.run_through(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
+            if self.long_texts is None:
+                return PyBytes_FromStringAndSize(out.at, out.size)
+            pieces = self.pieces_of(&out)
+            return pieces if self.in_pieces else b"".join(pieces)
+        finally:
+            self.long_texts = None
+            self.core.give_back(&out)
+
+    cdef list pieces_of(self, Output* out):
+        """Return all replies, with each long string by itself."""
+        cdef list pieces = []
+        cdef size_t at = 0, end
+        for end, text in self.long_texts:
+            if end > at:
+                pieces.append(PyBytes_FromStringAndSize(out.at + at, end - at))
+            pieces.append(text)
+            at = end
+        if out.size > at:
+            pieces.append(PyBytes_FromStringAndSize(out.at + at, out.size - at))
+        self.long_texts = None
+        return pieces
+
+    cdef int run_through(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
+        """Run what was read, and have what waits for others leave; go on where that is answered at once."""
+        self.run(data, size, now_ms, out)
+        while self.pending is not None:
+            self.feeding = True
+            try:
+                (<Post>self.router.post).flush()
+            finally:
+                self.feeding = False
+            if self.pending is None or self.pending.missing:
+                break
+            self.run(NULL, 0, now_ms, out)
+        return 0
+
+    cdef int run(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
+        """Run what was read, behind what waits."""
+        cdef size_t used
+        self.last_ms = now_ms
+        if self.listens:
+            # What was published before comes before the replies.
+            self.core.fan_out.flush(self.session)
+        if self.tracks:
+            # And that something has changed which was told to the client before.
+            self.core.server.trackers.settle()
+        # A store that a log changes has its own time; nothing of it is looked at here.
+        if (self.core.nothing if self.table.logged else self.table).now != now_ms:
+            self.core.keyspace.advance(now_ms)
+            if not self.table.direct:
+                self.core.nothing.now = now_ms
+        self.large = False
+        self.long_bytes = 0
+        if self.arriving is not None:
+            used = self.arrive(data, size)
+            if self.arriving is not None:
+                return 0
+            data, size = data + used, size - used
+        if self.pending is not None:
+            self.hold(data, size)
+            size = 0
+            if not take_pending_batch(self, out):
+                return 0
+        if self.waits:
+            self.hold(data, size)
+            size = 0
+            self.take_replies(self.other.feed(b"", now_ms), out)
+        if self.finishing or self.must_stop():
+            return 0
+        if (self.plain or self.relays) and self.router is not None and (
+            self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
+        ):
+            self.see_owned()
+        if self.held_size:
+            self.hold(data, size)
+            data, size = self.held, self.held_size
+        used = self.run_all(data, size, out)
+        if used:
+            # They belong to the first request.
+            self.reader.texts = None
+        if self.closing:
+            self.held_size = 0
+        elif data == self.held:
+            self.held_size = size - used
+            if used:
+                self.reader.move(self.held + used, self.held)
+                self.reader.shift(used)
+                memmove(self.held, self.held + used, self.held_size)
+            if not self.held_size:
+                free(self.held)
+                self.held = NULL
+                self.held_room = 0
+        elif used < size:
+            self.hold(data + used, size - used)
+            self.reader.move(data + used, self.held)
+            self.reader.shift(used)
+        else:
+            self.reader.restart(0)
+        if self.must_stop():
+            return 0
+        if self.held_size + self.reader.texts_bytes() > <size_t>self.parser.buffer_max_bytes:
+            self.refuse(self.parser.overflow(), out)
+        elif self.reader.length > LONG_VALUE_BYTES:
+            self.arriving = PyBytes_FromStringAndSize(NULL, self.reader.length)
+            self.arrive(self.held + self.reader.cursor, self.held_size - self.reader.cursor)
+            self.held_size = self.reader.cursor
+        return 0
+
+    cdef size_t arrive(self, const char* data, size_t size) except? 0xFFFFFFFF:
+        """Take more of a long argument; return how much of what was read is that."""
+        cdef size_t length = PyBytes_GET_SIZE(self.arriving)
+        cdef size_t some = min(size, length + 2 - self.arrived)
+        if self.arrived < length:
+            memcpy(PyBytes_AS_STRING(self.arriving) + self.arrived, data, min(some, length - self.arrived))
+        self.arrived += some
+        if self.arrived == length + 2:
+            if self.reader.texts is None:
+                self.reader.texts = []
+            self.reader.texts.append(self.arriving)
+            self.reader.length = IS_TEXT
+            self.arriving = None
+            self.arrived = 0
+        return some
+
+    cdef inline bint must_stop(self) noexcept:
+        """Say whether nothing more may run in this read."""
+        return self.waits or self.closing or self.large
+
+    cdef int hold(self, const char* data, size_t size) except -1:
+        """Keep what is not run yet."""
+        cdef size_t room
+        cdef char* held
+        if not size:
+            return 0
+        if self.held_size + size > self.held_room:
+            room = max(self.held_size + size, min(2 * self.held_room, self.held_room + (64 << 20)))
+            held = <char*>realloc(self.held, room)
+            if held == NULL:
+                raise MemoryError
+            if self.held_size:
+                self.reader.move(self.held, held)
+            self.held, self.held_room = held, room
+        memcpy(self.held + self.held_size, data, size)
+        self.held_size += size
+        return 0
+
+    cdef size_t run_all(self, const char* base, size_t size, Output* out) except? 0xFFFFFFFF:
+        """Run all whole requests; return where the first begins that was not run."""
+        cdef Request requests[BATCH_COUNT]
+        cdef Reader reader = self.reader
+        cdef list others = None
+        cdef int found, at, played = 0, status = WHOLE
+        cdef bint mine
+        cdef size_t read = 0
+        while status == WHOLE:
+            found = self.read_batch(base, size, requests, &status)
+            self.core.note_ran()
+            for at in range(found):
+                self.fetch_ahead(requests, at, found)
+                if played:
+                    played -= 1
+                    continue
+                if others is None and self.sets_out(base, size, requests, at, found):
+                    return reader.leave(self.pending.end_at)
+                # Behind one for another node all go that way: what is for others leaves together, and keeps its order with the
+                # rest.
+                mine = self.runs_here(&requests[at]) and not (others and self.owns != NULL)
+                if mine and others:
+                    self.hand_over(others, read, out)
+                    read = 0
+                    others = None
+                    if self.must_stop():
+                        return reader.leave(requests[at].begin)
+                    mine = self.runs_here(&requests[at])
+                if mine and self.queue is not None:
+                    if run_between(self, &requests[at], out):
+                        if self.must_stop():
+                            return reader.leave(requests[at].end)
+                        continue
+                elif mine and requests[at].op == self.core.multi_op:
+                    if begin_queue(self, &requests[at], out):
+                        continue
+                elif mine and self.core.runs_scripts[requests[at].op] and not self.listens:
+                    # What a client tells itself comes before the reply; Python sees to that.
+                    played = play(self, &requests[at], found - at, out)
+                    if played:
+                        if self.must_stop():
+                            return reader.leave(requests[at + played - 1].end)
+                        played -= 1
+                        continue
+                elif mine and self.execute(&requests[at], out):
+                    self.core.ran[self.core.ran_count] = requests[at].op
+                    self.core.ran_count += 1
+                    self.last_op = requests[at].op
+                    self.runs += 1
+                    if out.size + self.long_bytes > self.replies_max:
+                        self.large = True
+                        self.core.note_ran()
+                        return reader.leave(requests[at].end)
+                    continue
+                elif mine and self.call(&requests[at], out):
+                    if self.must_stop():
+                        return reader.leave(requests[at].end)
+                    continue
+                if others is None:
+                    others = []
+                others.append(self.list_of(&requests[at]))
+                read += requests[at].end - requests[at].begin + (0 if requests[at].begin else reader.texts_bytes())
+                if not self.authenticated or len(others) >= HANDED_OVER_MAX_COUNT:
+                    self.hand_over(others, read, out)
+                    read = 0
+                    others = None
+                    if self.must_stop():
+                        return reader.leave(requests[at].end)
+            self.core.note_ran()
+            reader.keep_arguments()
+            if status == ODD:
+                if others:
+                    self.hand_over(others, read, out)
+                    read = 0
+                    others = None
+                    if self.must_stop():
+                        return reader.leave(reader.begin)
+                status = self.run_odd(base, size, out)
+                if self.must_stop():
+                    return reader.begin
+        if others:
+            self.hand_over(others, read, out)
+            read = 0
+        return reader.begin
+
+    cdef inline bint sets_out(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
+        """Make a pending batch of the requests from a place on, where they are for other nodes, a guard or a log, and may be one."""
+        if self.table.direct:
+            return self.owns != NULL and is_away(self, &requests[at]) and set_out(self, base, size, requests, at, found)
+        if self.router is None:
+            return False
+        if self.table.logged:
+            return set_out_for_log(self, base, size, requests, at, found)
+        return self.table.guarded and set_out(self, base, size, requests, at, found)
+
+    cdef int run_odd(self, const char* base, size_t size, Output* out) except -2:
+        """Have a request read that is unusual; return WHOLE where that went well."""
+        cdef Reader reader = self.reader
+        cdef size_t begin = reader.begin
+        cdef size_t length = size - begin
+        cdef const char* end = NULL
+        if reader.texts is not None and not begin:
+            # What comes before is not all there. An argument that is unusual is at fault, whatever that is.
+            fault = self.parser.first(b"*1\r\n" + PyBytes_FromStringAndSize(base + reader.cursor, size - reader.cursor))[2]
+            if fault is None:
+                return MORE
+            self.refuse(fault, out)
+            return ODD
+        if not reader.missing:
+            # Its first line decides: what follows may be long.
+            end = <const char*>memchr(base + begin, c"\r" if base[begin] == c"*" else c"\n", length)
+        if length >= 6 and not reader.missing and not memcmp(base + begin, b"PING\r\n", 6) and self.plain and self.table.direct and self.queue is None:
+            # What people type, and health checks send.
+            if not self.core.paused and self.core.entries[PING] is not None and (self.allows == NULL or self.allows[PING] == 1):
+                reader.restart(begin + 6)
+                self.core.ran[self.core.ran_count] = self.last_op = PING
+                self.core.ran_count += 1
+                self.core.note_ran()
+                self.runs += 1
+                add(out, b"+PONG\r\n", 7)
+                return WHOLE
+        if end != NULL:
+            length = min(length, <size_t>(end - base) - begin + 2)
+        request, used, fault = self.parser.first(PyBytes_FromStringAndSize(base + begin, length))
+        if fault is not None:
+            reader.restart(size)
+            self.refuse(fault, out)
+            return ODD
+        if request is None:
+            reader.restart(begin)
+            return MORE
+        reader.restart(begin + <size_t>used)
+        if request:
+            self.hand_over([request], <size_t>used, out)
+        return WHOLE
+
+    cdef int refuse(self, fault, Output* out) except -1:
+        """Answer bytes that are no request, and have the connection close."""
+        self.take_replies(self.other.refuse(fault), out)
+        return 0
+
+    cdef list list_of(self, Request* request):
+        cdef Argument* arguments = &self.reader.arguments[request.first]
+        cdef int at
+        return [self.reader.text_of(&arguments[at]) for at in range(request.count)]
+
+    cdef int hand_over(self, list requests, size_t size, Output* out) except -1:
+        """Have the other engine run requests."""
+        self.note()
+        if self.queue is not None:
+            tell_queue(self)
+        self.core.note_ran()
+        self.core.has_called = True
+        self.take_replies(self.other.run(requests, self.last_ms, size), out)
+        self.core.since_ns = monotonic_ns()
+        return 0
+
+    cdef int take_replies(self, replies, Output* out) except -1:
+        cdef bytes text
+        for text in (replies if type(replies) is list else (replies,)):
+            self.add_text(text, out)
+        if out.size + self.long_bytes > self.replies_max:
+            self.large = True
+        self.look_again()
+        return 0
+
+    cdef int add_text(self, bytes text, Output* out) except -1:
+        """Add a part of the replies; where it is long it is handed on without being copied."""
+        if PyBytes_GET_SIZE(text) <= LONG_VALUE_BYTES:
+            return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+        if self.long_texts is None:
+            self.long_texts = []
+        self.long_texts.append((out.size, text))
+        self.long_bytes += PyBytes_GET_SIZE(text)
+        return 0
+
+    cdef int look_again(self) except -1:
+        """See what the other engine, or a command that it ran, has changed."""
+        session = self.session
+        self.router = self.core.server.router
+        self.authenticated = session.authenticated
+        rights = session.account.rights
+        if rights is not self.rights:
+            self.see_rights(rights)
+        self.resp3 = session.resp == 3
+        self.clustered = session.clustered
+        self.scripted = session.scripted
+        self.closing = session.closing
+        self.waits = self.pending is not None or self.other.stalled
+        self.listens = bool(session.channels)
+        self.tracks = session.tracking is not None and not session.forwarded
+        self.reader.arguments_max = 1048576 if self.authenticated else 1024
+        self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
+        transaction = session.transaction
+        self.queue = <Queue>transaction if type(transaction) is Queue else None
+        self.plain = self.authenticated and session.is_plain and not self.other.is_sampled and transaction is self.queue
+        if self.router is not None:
+            self.relays = self.plain and self.router.relays
+            self.plain = self.plain and not self.relays
+            self.ring, self.handover = self.router.decisive
+        return self.see_store()
+
+    cdef int see_store(self) except -1:
+        """See which store is selected."""
+        self.store = self.session.store
+        self.table = getattr(self.store, "table", self.core.nothing)
+        if self.router is not None:
+            self.see_owned()
+        return 0
+
+    cdef int see_rights(self, rights) except -1:
+        """Find out what the client's user may do."""
+        cdef bytes prefix
+        cdef int at
+        self.rights = rights
+        self.allows = NULL
+        if rights is None:
+            return 0
+        self.allowed = self.core.allowed_by(rights)
+        self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
+        # They stay for as long as the rights do.
+        self.prefixes_count = min(len(rights.prefixes), PREFIXES_MAX_COUNT)
+        for at in range(self.prefixes_count):
+            prefix = rights.prefixes[at]
+            self.prefixes[at] = PyBytes_AS_STRING(prefix)
+            self.prefix_sizes[at] = PyBytes_GET_SIZE(prefix)
+        return 0
+
+    cdef inline int see_owned(self) except -1:
+        """Ask which slots' commands run here."""
+        self.view = self.ring.view
+        self.primaries = None
+        self.waiting = None if self.handover is None else self.handover.waiting
+        owned = self.router.owned(self.store)
+        if owned is not self.owned or owned is None:
+            self.owned = owned
+            self.owns = NULL
+            if type(owned) is bytearray:
+                self.owns = <const uint8_t*>PyByteArray_AS_STRING(owned)
+            elif owned is not None:
+                self.owned = bytes(owned)
+                self.owns = <const uint8_t*>PyBytes_AS_STRING(self.owned)
+        return 0
+
+    cdef int read_batch(self, const char* base, size_t size, Request* requests, int* status) except -1:
+        """Read requests, and have what the first ones need be fetched; return how many they are. `fetch_ahead` is for the others."""
+        cdef Node* root = &self.table.root
+        # What a request changes before AUTH holds for the next.
+        cdef int at, found = 0, most = BATCH_COUNT if self.authenticated else 1
+        while found < most:
+            status[0] = self.reader.read(base, size, &requests[found])
+            if status[0] != WHOLE:
+                break
+            self.identify(&requests[found])
+            fetch_slot(root, requests[found].slot)
+            found += 1
+        if found > 1:
+            for at in range(min(found, <int>PLACE_LEAD_COUNT)):
+                fetch_place(root, requests[at].slot, requests[at].hashed)
+            for at in range(min(found, <int>RECORD_LEAD_COUNT)):
+                fetch_record(root, requests[at].slot, requests[at].hashed)
+        return found
+
+    cdef inline void fetch_ahead(self, Request* requests, int at, int count) noexcept:
+        """Have something be fetched for the requests behind the one that runs next."""
+        if at + PLACE_LEAD_COUNT < count:
+            fetch_place(&self.table.root, requests[at + PLACE_LEAD_COUNT].slot, requests[at + PLACE_LEAD_COUNT].hashed)
+        if at + RECORD_LEAD_COUNT < count:
+            fetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
+
+    cdef inline int identify(self, Request* request) except -1:
+        """Find out which command a request is, and where its first key lies."""
+        cdef Argument* arguments = &self.reader.arguments[request.first]
+        cdef Argument* key
+        cdef int place
+        request.op = self.core.op_of(arguments)
+        request.slot = request.hashed = 0
+        if request.op >= 0 and request.count > 1 and self.core.parts[request.op] is not None:
+            request.op = self.core.part_of(request.op, &arguments[1])
+        if request.op >= 0 and request.count > 1:
+            place = self.core.key_at[request.op]
+            key = &arguments[min(place, request.count - 1) if place > 0 else max(1, request.count + place)]
+            request.slot = slot_of(key.at, key.size)
+            request.hashed = hash_of(key.at, key.size)
+        return 0
+
+    cdef int prepare_keys(self, Request* request, int first, int step, Request* keys) noexcept:
+        """Have a command's keys be fetched, from an argument on; return for how many, as if each had a request."""
+        cdef Argument* a = &self.reader.arguments[request.first]
+        cdef int at = first, count = 0
+        if request.count <= 1 + step:
+            keys[0] = request[0]
+            return 1
+        while at < request.count and count < KEYS_COUNT:
+            keys[count].op = request.op
+            keys[count].count = 2
+            keys[count].first = request.first + at - 1
+            keys[count].slot = slot_of(a[at].at, a[at].size)
+            keys[count].hashed = hash_of(a[at].at, a[at].size)
+            count += 1
+            at += step
+        self.fetch_for(keys, count)
+        return count
+
+    cdef void fetch_for(self, Request* requests, int count) noexcept:
+        """Have all be fetched at once that some requests need."""
+        cdef int at
+        if count < 3:
+            return
+        for at in range(count):
+            fetch_slot(&self.table.root, requests[at].slot)
+        for at in range(count):
+            fetch_place(&self.table.root, requests[at].slot, requests[at].hashed)
+        for at in range(count):
+            fetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
+
+    cdef inline bint runs_here(self, Request* request) noexcept:
+        """Say whether a command may run on this node's table, by what is known without looking for its keys."""
+        cdef Argument* arguments
+        cdef uint32_t slot
+        cdef int at
+        if request.op < 0 or not self.plain or self.core.paused or not self.table.direct:
+            return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
+        if self.queue is not None:
+            return True
+        if self.allows != NULL and not self.has_right(request):
+            return False
+        if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
+            return True
+        arguments = &self.reader.arguments[request.first]
+        if not (self.core.has_slot[request.op] or MGET <= request.op <= TOUCH):
+            if not XREAD <= request.op <= XREADGROUP:
+                return request.op == self.core.publish_op or share_own_slot(self, request, arguments)
+            if not names_one_stream(request, arguments):
+                return False
+        if self.owns != NULL and not self.owns[request.slot]:
+            return False
+        if MGET <= request.op <= TOUCH:
+            at = 3 if MSET <= request.op <= MSETNX else 2
+            while at < request.count:
+                slot = slot_of(arguments[at].at, arguments[at].size)
+                # In a Redis Cluster the keys of a command share a slot; those of MSETNX do in any.
+                if (self.clustered or request.op == MSETNX) and slot != request.slot:
+                    return False
+                if self.owns != NULL and not self.owns[slot]:
+                    return False
+                at += 2 if MSET <= request.op <= MSETNX else 1
+        return True
+
+    cdef inline bint has_right(self, Request* request) noexcept:
+        """Say whether the client's user may surely run a command."""
+        cdef Argument* a = &self.reader.arguments[request.first]
+        cdef int at = 1, last = 1, step = 1
+        if self.allows[request.op] != IF_PREFIXED:
+            return self.allows[request.op]
+        if MGET <= request.op <= TOUCH:
+            last = request.count - 1
+            step = 2 if MSET <= request.op <= MSETNX else 1
+        while at <= last and at < request.count and self.is_prefixed(&a[at]):
+            at += step
+        return at > last
+
+    cdef inline bint is_prefixed(self, Argument* key) noexcept:
+        cdef int at
+        for at in range(self.prefixes_count):
+            if key.size >= self.prefix_sizes[at] and not memcmp(key.at, self.prefixes[at], self.prefix_sizes[at]):
+                return True
+        return False
+
+    # Commands
+
+    cdef bint call(self, Request* request, Output* out) except -1:
+        """Have the command's own function run, which is Python's; False where somebody must look at it before, and nothing was done."""
+        cdef Core core = self.core
+        cdef int op = request.op
+        cdef int64_t took, now, hits, misses
+        function = core.functions[op]
+        if function is None or not core.least[op] <= request.count <= core.most[op] or (core.grows[op] and not self.has_room()):
+            return False
+        if core.ran_count:
+            core.note_ran()
+        hits, misses = self.table.hits, self.table.misses
+        session, arguments = self.session, self.list_of(request)
+        core.has_called = True
+        session.asked = arguments
+        session.last_ms = self.last_ms
+        if core.changes_session[op]:
+            self.note()
+            session.last_command = core.entries[op].name
+        try:
+            reply = function(session, arguments)
+        except Exception as failure:
+            reply = core.explain(session, core.entries[op], failure)
+        if op == core.select_op:
+            self.see_store()
+        elif core.changes_session[op]:
+            self.look_again()
+        now = monotonic_ns()
+        took = max(<int64_t>0, now - core.since_ns)
+        core.since_ns = now
+        if reply is None:
+            self.take_replies(self.other.answer_later(arguments), out)
+            return True
+        if core.blocks[op] and reply in _NOTHING and core.entries[op].blocks.seconds(arguments) is not None:
+            # It is tried again there, and waits.
+            self.table.hits, self.table.misses = hits, misses
+            return False
+        core.note_one(op, took)
+        self.last_op = op
+        self.runs += 1
+        if took >= core.slow_ns:
+            core.server.observed.note_slow(session, arguments, took // 1000)
+        if core.writes[op]:
+            waiting = core.server.waiting
+            if waiting is not None and waiting.pending:
+                waiting.serve()
+        if type(reply) is bytes:
+            if PyBytes_AS_STRING(reply)[0] == c"-":
+                core.server.count_error(core.entries[op])
+            self.add_text(reply, out)
+        else:
+            for text in reply:
+                self.add_text(text, out)
+        if out.size + self.long_bytes > self.replies_max:
+            self.large = True
+        return True
+
+    cdef bint execute(self, Request* request, Output* out) except -1:
+        """Run a command; False where the other engine must, and nothing has changed."""
+        cdef Argument* a = &self.reader.arguments[request.first]
+        cdef int op = request.op, count = request.count
+        cdef Record* record
+        if op == GET:
+            if count != 2 or not self.find(request, &record):
+                return False
+            return self.answer_value(record, out)
+        if op == SET:
+            if count < 3 or not self.has_room():
+                return False
+            if count > 3:
+                return set_with_options(self, request, a, out)
+            self.set(&a[1], &a[2], 0, request.slot, request.hashed)
+            add(out, b"+OK\r\n", 5)
+            return True
+        if op == PING:
+            if count == 1:
+                add(out, b"+PONG\r\n", 7)
+            elif count == 2:
+                add_bulk(out, a[1].at, a[1].size)
+            else:
+                return False
+            return True
+        if op >= OPS_COUNT:
+            if op == self.core.publish_op:
+                return publish(self, CHANNEL_KIND, request, a, out)
+            return self.core.part[op] and run_part(self, self.core.part[op], request, a, out)
+        if count < 2 and op < DBSIZE:
+            return False
+        if op in (MGET, MSET, MSETNX, DEL, UNLINK, EXISTS, TOUCH):
+            return run_on_many(self, request, a, out)
+        if op in (SETEX, PSETEX, SETNX, GETSET, INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT, APPEND):
+            return self.has_room() and change_string(self, request, a, out)
+        if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, PERSIST, GETDEL, GETEX):
+            return end_key(self, request, a, out)
+        if op >= SINTER:
+            return run_on_several(self, request, a, out)
+        if op >= ZUNION:
+            return run_on_sorted_sets(self, request, a, out)
+        if op >= XREAD:
+            return read_stream(self, request, a, out)
+        if op >= PFADD:
+            return run_on_log(self, request, a, out)
+        if op >= HGET:
+            return run_on_packed(self, request, a, out)
+        return read_string(self, request, a, out)
+
+    # What they are made of
+
+    cdef inline bint find(self, Request* request, Record** found) except -1:
+        """Find the live record of a command's first key, NULL where there is none; False where that is not for this engine."""
+        cdef Table table = self.table
+        cdef Argument* key = &self.reader.arguments[request.first + 1]
+        cdef Record* record = table.find_in(request.slot, request.hashed, key.at, key.size)
+        if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
+            if table.lapsed is not None or table.guarded or (table.dirty is not None and not table.alone):
+                return False
+            table.remove(key.at, key.size, request.slot, request.hashed)
+            table.expired += 1
+            record = NULL
+        found[0] = record
+        return True
+
+    cdef inline int set(
+        self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind=0
+    ) except -1:
+        """Write a value under a new stamp."""
+        cdef Table table = self.table
+        if value.size <= LONG_VALUE_BYTES:
+            return table.set(key, value, deadline, slot, hashed, kind)
+        # `put` makes an object of it.
+        table.clock += 1
+        return table.note_set(key, slot, table.put(text_of(key), self.reader.text_of(value), deadline, stamp_from(table.clock, table.own)))
+
+    cdef inline void count_look(self, Record* record) noexcept:
+        if record == NULL:
+            self.table.misses += 1
+        else:
+            self.table.hits += 1
+
+    cdef inline int answer_nil(self, Output* out) except -1:
+        if self.resp3:
+            return add(out, b"_\r\n", 3)
+        return add(out, b"$-1\r\n", 5)
+
+    cdef inline bint answer_value(self, Record* record, Output* out) except -1:
+        """Answer a string, and count it as used; False where that is not for this engine."""
+        if record == NULL:
+            self.table.misses += 1
+            self.answer_nil(out)
+            return True
+        if not is_text(record):
+            return False
+        self.table.hits += 1
+        self.table.count_use(record)
+        if record.value_size == OBJECT:
+            text = value_of(record)
+            add_number(out, c"$", PyBytes_GET_SIZE(text))
+            self.add_text(text, out)
+            add(out, b"\r\n", 2)
+        else:
+            add_bulk(out, value_at(record), record.value_size)
+        return True
+
+    cdef inline bint has_room(self) except -1:
+        """Make room for a write; False where there is none, or somebody else must see to that."""
+        cdef Memory memory = self.core.memory
+        if self.table.limit or (memory.bound and memory.used + memory.beside > memory.bound):
+            return self.make_room()
+        return True
+
+    cdef bint make_room(self) except -1:
+        """Make room as `has_room` says."""
+        if self.scripted:
+            # There was some when the script began; nothing of what it sees goes meanwhile.
+            return True
+        return self.make_some_room()
+
+    cdef bint make_some_room(self) except -1:
+        cdef Memory memory = self.core.memory
+        cdef Table table = self.table
+        cdef int64_t before
+        cdef int tries, gone
+        if not table.limit and table.policy and 2 * table.taken > memory.used:
+            if memory.used <= memory.ahead:
+                return True
+            for tries in range(1, EVICTIONS_MAX_COUNT + 1):
+                before, gone = memory.used, 0
+                # What went already, first.
+                if not (table.has_rest() and table.release(RELEASED_COUNT)) and not self.shed_tombstones():
+                    gone = evict(table)
+                    if not gone:
+                        break
+                if memory.used + memory.beside <= memory.bound:
+                    memory.least, memory.ahead = INT64_MOST, 0
+                    return True
+                if (tries >= EVICTIONS_LEAST_COUNT or gone > EVICTIONS_LEAST_COUNT) and memory.used <= memory.least:
+                    # The bound was lowered: no write waits for that. Each brings memory down, and `Keyspace.tend` does, too. A draw
+                    # from a large table takes so much that some writes need none.
+                    memory.least = memory.used
+                    memory.ahead = memory.used + (before - memory.used) // 2 if gone > 2 * EVICTIONS_LEAST_COUNT else 0
+                    return True
+            memory.least, memory.ahead = memory.used, 0
+        return self.core.keyspace.make_room(self.session.store)
+
+    cdef inline bint shed_tombstones(self) except -1:
+        """Drop some of what is remembered of deleted keys, where that takes too much of the memory; False where it does not."""
+        cdef Table table = self.table
+        cdef Py_ssize_t before
+        cdef bint shed
+        if table.dirty is None or table.alone:
+            return False
+        before = table.deleted.used_bytes
+        if before * (TOMBSTONES_SHARE - 1) <= table.taken:
+            return False
+        shed = self.store.shed_tombstones()
+        self.core.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
+        return shed

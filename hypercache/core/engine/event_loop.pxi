@@ -1,0 +1,551 @@
+# Sockets, served without a step in Python for as long as nothing but requests and replies goes over them: of clients, and of links to
+# other nodes, whose frames `links.pxi` takes.
+#
+# They lie in an epoll of their own, which is one reader of the reactor (`hypercache.net.reactor.epoll`). Whatever else happens to a
+# connection (its end, replies that the kernel does not take, requests that wait) is seen to there, and until that is over its
+# sockets' events go there.
+
+from cpython.exc cimport PyErr_SetFromErrno
+
+cdef extern from "sys/socket.h" nogil:
+    ssize_t recv(int fd, void* buffer, size_t size, int flags)
+    ssize_t send(int fd, const void* buffer, size_t size, int flags)
+    int MSG_NOSIGNAL, MSG_DONTWAIT
+
+cdef extern from "sys/epoll.h" nogil:
+    ctypedef union epoll_data_t:
+        int fd
+        uint64_t u64
+    struct epoll_event:
+        uint32_t events
+        epoll_data_t data
+    int epoll_wait(int epoll, epoll_event* found, int most, int timeout)
+    int epoll_ctl(int epoll, int operation, int fd, epoll_event* event)
+    int EPOLLIN, EPOLL_CTL_ADD
+    uint32_t EPOLLET
+
+cdef extern from "time.h" nogil:
+    struct timespec:
+        long tv_sec
+        long tv_nsec
+    int clock_gettime(int clock, timespec* now)
+    int CLOCK_REALTIME, CLOCK_MONOTONIC
+
+cdef extern from "sys/timerfd.h" nogil:
+    struct itimerspec:
+        timespec it_value
+    int timerfd_create(int clock, int flags)
+    int timerfd_settime(int fd, int flags, const itimerspec* new, itimerspec* old)
+    int TFD_NONBLOCK, TFD_CLOEXEC, TFD_TIMER_ABSTIME
+
+cdef extern from "unistd.h" nogil:
+    int close(int fd)
+    long syscall(long number, ...)
+
+# The kernel's, on each machine: its seconds have 64 bits.
+cdef struct Pause:
+    int64_t seconds
+    int64_t nanoseconds
+
+cdef enum:
+    # epoll_wait with a time in nanoseconds, from Linux 5.11 on; the C library may be older than the kernel.
+    EPOLL_PWAIT2 = 441
+    EVENTS_COUNT = 256
+    TURN_NS = 1000000
+    # For what is due sooner a turn ends as soon as nothing is ready.
+    AWAITED_NS = 5000000
+    # A client that has its reply asks again soon: to wait for that here costs less than a turn of the reactor, whose own timers and
+    # sockets wait as long.
+    PATIENCE_NS = 200000
+    READ_BYTES = 32768
+    # Short reads of so many clients are gathered, so that the record of each is fetched while those before it are answered.
+    READS_MAX_COUNT = 32
+    GATHERED_BYTES = 8192
+    # Replies leave together, up to so much: a client that sleeps is woken by the first, which costs as much as fifteen SETs.
+    HELD_REPLIES_BYTES = 1 << 17
+    PEER_READ_BYTES = 1 << 18
+    # Who sends so much at once is busy: others are served first, and between them.
+    BUSY_READ_BYTES = 8192
+    BUSY_NS = 500000
+
+
+cdef inline int64_t wall_ms() noexcept nogil:
+    cdef timespec now
+    clock_gettime(CLOCK_REALTIME, &now)
+    return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
+
+
+def seconds_by(int clock, double offset):
+    """Return the time of one of the system's clocks, moved by some seconds."""
+    cdef timespec now
+    clock_gettime(clock, &now)
+    return offset + (now.tv_sec + now.tv_nsec / 1e9)
+
+
+cdef inline int64_t monotonic_ns() noexcept nogil:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return <int64_t>now.tv_sec * 1000000000 + now.tv_nsec
+
+
+cdef struct Read:
+    # What a client has sent, and where the key lies that it seems to begin with.
+    int fd
+    const char* at
+    size_t size
+    uint32_t slot
+    uint64_t hashed
+
+
+cdef class Door
+
+
+@cython.final
+cdef class Line:
+    """A connection that is served here.
+
+    Args:
+        engine: runs its requests.
+        protocol: sees to it where this cannot: `served(rest)` hears what could not be sent, `dataReceived(data)` what was read
+            and not run, `failed(error)` of a bug.
+    """
+
+    cdef Engine engine
+    cdef object protocol
+    # Of a busy client the number of its last read, among those of all busy ones; else 0.
+    cdef int64_t busy
+    # Where it was served last.
+    cdef Door door
+    cdef int fd
+    # Its replies that the door holds.
+    cdef const char* held
+    cdef size_t held_size
+
+    def __cinit__(self, Engine engine, protocol):
+        self.engine = engine
+        self.protocol = protocol
+
+    def push(self, bytes message not None):
+        """Send what the client has not asked for: `protocol.push(message)` hears of what could not be sent."""
+        self.release()
+        if self.is_open():
+            self.engine.core.sent += self.write(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+        else:
+            self.protocol.push(message)
+
+    cdef inline int release(self) except -1:
+        """Send the replies that the door holds; before anything else is done with the socket."""
+        cdef size_t size = self.held_size
+        if size:
+            self.held_size = 0
+            self.engine.core.sent += self.write(self.held, size)
+        return 0
+
+    cdef ssize_t write(self, const char* data, size_t size) except -1:
+        """Send something, and return how much the kernel has taken: the rest is the protocol's, and so is the connection then."""
+        cdef ssize_t sent = max(<ssize_t>0, send(self.fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        if <size_t>sent < size:
+            self.door.lines[self.fd] = None
+            self.protocol.push(PyBytes_FromStringAndSize(data + sent, size - sent))
+        return sent
+
+    cdef inline bint is_open(self):
+        """Say whether the connection is served here now."""
+        return self.door is not None and self.door.lines[self.fd] is self
+
+
+@cython.final
+cdef class Door:
+    """Serves the sockets that are ready.
+
+    Args:
+        epoll: the descriptor of their epoll.
+        patience: the next request is waited for where the last two came within so many seconds.
+        longest: for how many seconds; 0 for as many.
+
+    Attributes:
+        lively: whether requests follow one another so closely that the next one is waited for.
+    """
+
+    cdef int epoll
+    # By descriptor: those of clients, and those of other nodes.
+    cdef list lines, peers
+    # What was read and not run yet, whose that is, and how much of the buffer it takes.
+    cdef char[GATHERED_BYTES + READ_BYTES] buffer
+    cdef Read[READS_MAX_COUNT] reads
+    cdef list readers
+    cdef size_t gathered
+    # Replies that leave at the end of the round, whose they are, and how much of their buffer they take.
+    cdef char[HELD_REPLIES_BYTES] replies
+    cdef list answered
+    cdef size_t held_size
+    cdef char* peer_buffer
+    # Whether nothing but requests and replies went on in this turn.
+    cdef bint calm
+    # Whether sockets are being served.
+    cdef bint serving
+    cdef int64_t busy_reads
+    # `end_ns`: of this turn.
+    cdef int64_t patience_ns, longest_ns, served_ns, end_ns
+    cdef public bint lively
+    # By table that was changed in this turn, who has others hear of it; and when that was done last.
+    cdef dict changed
+    cdef int64_t told_ns
+    # What wakes a long wait for that, -1 where waits are short; for when it was set last.
+    cdef int timer
+    cdef int64_t timer_ns
+    # What is to leave for other nodes once all that are ready were served; None where nothing is.
+    cdef Post post
+    # Whether something waits for the end of this turn: nobody is waited for then.
+    cdef bint awaited
+
+    def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9, double longest=0):
+        cdef epoll_event event
+        self.epoll, self.timer = epoll, -1
+        if longest:
+            self.timer = event.data.fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC)
+            # Told once, it need not be read.
+            event.events = EPOLLIN | EPOLLET
+            if self.timer < 0 or epoll_ctl(epoll, EPOLL_CTL_ADD, self.timer, &event):
+                PyErr_SetFromErrno(OSError)
+        self.patience_ns, self.longest_ns = <int64_t>(patience * 1e9), <int64_t>((longest or patience) * 1e9)
+        self.changed = {}
+        self.readers = []
+        self.answered = []
+        self.lines = []
+        self.peers = []
+
+    def __dealloc__(self):
+        free(self.peer_buffer)
+        if self.timer > 0:
+            close(self.timer)
+
+    def open(self, int fd, Line line):
+        """Serve a connection from now on."""
+        while len(self.lines) <= fd:
+            self.lines.append(None)
+        self.lines[fd] = line
+        line.door, line.fd = self, fd
+
+    def open_peer(self, int fd, PeerLine line):
+        """Read a link to another node from now on."""
+        if self.peer_buffer == NULL:
+            self.peer_buffer = <char*>malloc(PEER_READ_BYTES)
+            if self.peer_buffer == NULL:
+                raise MemoryError
+        while len(self.peers) <= fd:
+            self.peers.append(None)
+        self.peers[fd] = line
+        line.fd = fd
+
+    def close(self, int fd):
+        """Leave a connection's events to others."""
+        if fd < len(self.lines) and self.lines[fd] is not None:
+            (<Line>self.lines[fd]).release()
+            self.lines[fd] = None
+        if fd < len(self.peers) and self.peers[fd] is not None:
+            (<PeerLine>self.peers[fd]).fd = -1
+            self.peers[fd] = None
+
+    cpdef end_within(self, double seconds):
+        """Have this turn end in time for something that is due after so long."""
+        if seconds * 1e9 < AWAITED_NS:
+            self.awaited = True
+        else:
+            self.end_ns = min(self.end_ns, monotonic_ns() + <int64_t>(seconds * 1e9))
+
+    cdef inline int mind_calls(self, Core core) except -1:
+        """Have a long turn end soon where Python has run a command: a plug-in's may have given the real reactor something to do."""
+        if core.has_called:
+            core.has_called = False
+            self.end_within(AWAITED_NS / 1e9)
+        return 0
+
+    def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
+        """Serve what is ready, and what comes within some seconds; return the events of all other sockets as soon as there are any.
+
+        With ``waits`` it may be that nothing is ready yet.
+        """
+        cdef epoll_event[EVENTS_COUNT] events
+        cdef list others = None
+        cdef int64_t began = monotonic_ns(), end = began + <int64_t>(seconds * 1e9), now
+        self.end_ns = end
+        self.calm = True
+        self.awaited = False
+        cdef int count = self.next(events, end - began if waits else 0)
+        if waits and not count:
+            self.lively = False
+        while count > 0:
+            others = self.serve_round(events, count)
+            now = monotonic_ns()
+            self.lively = now - self.served_ns < self.patience_ns
+            self.served_ns = now
+            if self.changed and now >= self.told_ns + TURN_NS:
+                # To tell of changes costs as much as many of them, so they gather for a millisecond.
+                self.tell()
+            end = min(self.end_ns, began + TURN_NS) if self.awaited else self.end_ns
+            # Others must have their turn: timers, what has just come for them, and what was put off for now.
+            if others or not self.calm or now >= end:
+                break
+            if self.changed and self.lively and not self.awaited:
+                self.have_told()
+            count = self.next(events, end - now)
+        if self.changed:
+            self.tell()
+        return others or ()
+
+    cdef void have_told(self) noexcept:
+        """Be woken for telling, in case that no request comes when it is due.
+
+        To wait for no longer than that would have the kernel set its timer twice a request; this is once a millisecond.
+        """
+        cdef itimerspec when
+        cdef int64_t late_ns = self.told_ns + TURN_NS + TURN_NS // 2
+        if self.timer >= 0 and self.timer_ns != late_ns:
+            self.timer_ns = late_ns
+            memset(&when, 0, sizeof(when))
+            when.it_value.tv_sec, when.it_value.tv_nsec = late_ns // 1000000000, late_ns % 1000000000
+            timerfd_settime(self.timer, TFD_TIMER_ABSTIME, &when, NULL)
+
+    cdef int tell(self) except -1:
+        """Have others hear of what was changed; the turn ends where that is for Python."""
+        cdef Table table
+        self.told_ns = monotonic_ns()
+        changed, self.changed = self.changed, {}
+        for table, each in changed.items():
+            if table.teller is not None:
+                table.teller.tell(table)
+        for table, each in changed.items():
+            if table.teller is None or table.teller.has_left(table):
+                self.calm = False
+                each.changed()
+        return 0
+
+    cdef list serve_round(self, epoll_event* events, int count):
+        """Read each socket once; return the events of those that this cannot serve, None for none."""
+        cdef list others = None
+        cdef int at, fd, busy = 0
+        self.serving = True
+        for at in range(count):
+            fd = events[at].data.fd
+            line = self.lines[fd] if fd < len(self.lines) else None
+            if line is not None and events[at].events == <uint32_t>EPOLLIN:
+                if (<Line>line).busy:
+                    events[busy] = events[at]
+                    busy += 1
+                    continue
+                if self.read(fd, <Line>line):
+                    continue
+            elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
+                line = self.peers[fd]
+                if line is not None and self.serve_peer(fd, <PeerLine>line):
+                    continue
+            if fd == self.timer:
+                continue
+            if others is None:
+                others = []
+            others.append((fd, events[at].events))
+        self.run_reads()
+        if busy:
+            self.send_replies()
+            others = self.serve_busy(events, busy, others)
+        self.end_round()
+        return others
+
+    cdef int note_change(self, Table table, teller) except -1:
+        """Have ``teller.changed()`` called at the end of the turn, or now where this is none of the door's."""
+        if self.serving:
+            self.changed[table] = teller
+        else:
+            teller.changed()
+        return 0
+
+    cdef int end_round(self) except -1:
+        """Have what all sockets have made leave: for other nodes first, whose answers are waited for."""
+        cdef Post post
+        self.serving = False
+        if self.post is not None:
+            post, self.post = self.post, None
+            post.at_door, post.ends_round = False, True
+            try:
+                post.flush()
+            finally:
+                post.ends_round = False
+        return self.send_replies()
+
+    cdef inline int hold(self, Line line, Output* out) except -1:
+        """Keep a client's replies until others have theirs."""
+        if self.held_size + out.size > HELD_REPLIES_BYTES or len(self.answered) >= READS_MAX_COUNT:
+            self.send_replies()
+        line.held, line.held_size = &self.replies[self.held_size], out.size
+        memcpy(&self.replies[self.held_size], out.at, out.size)
+        self.held_size += out.size
+        self.answered.append(line)
+        return 0
+
+    cdef int send_replies(self) except -1:
+        cdef Line line
+        for line in self.answered:
+            try:
+                line.release()
+            except Exception as error:
+                line.protocol.failed(error)
+        self.answered.clear()
+        self.held_size = 0
+        return 0
+
+    cdef int next(self, epoll_event* events, int64_t most_ns) noexcept:
+        """Return how many sockets are ready, or will be in a moment."""
+        cdef Pause pause
+        cdef int count
+        if self.awaited or not self.lively or most_ns <= 0:
+            return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
+        most_ns = min(most_ns, self.longest_ns)
+        pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
+        with nogil:
+            count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
+        if count < 0:
+            # A signal has come, or the kernel is older.
+            self.lively = False
+            return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
+        return count
+
+    cdef list serve_busy(self, epoll_event* events, int count, list others):
+        """Serve busy clients for a moment, who has waited longest first; return the others' events with those of whom this cannot serve."""
+        cdef int at, next
+        cdef int64_t end = monotonic_ns() + BUSY_NS
+        while count:
+            next = 0
+            for at in range(1, count):
+                if self.busy_of(&events[at]) < self.busy_of(&events[next]):
+                    next = at
+            if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <Line>self.lines[events[next].data.fd]):
+                if others is None:
+                    others = []
+                others.append((events[next].data.fd, events[next].events))
+            self.run_reads()
+            count -= 1
+            events[next] = events[count]
+            if monotonic_ns() > end:
+                break
+        return others
+
+    cdef inline int64_t busy_of(self, epoll_event* event):
+        """Return the number of a busy client's last read; 0 where others see to it by now."""
+        cdef object line = self.lines[event.data.fd]
+        return 0 if line is None else (<Line>line).busy
+
+    cdef bint read(self, int fd, Line line) except -1:
+        """Read what a client has sent, for `run_reads`; False where there is something else to see to."""
+        cdef Read* read = &self.reads[len(self.readers)]
+        cdef char* at = &self.buffer[self.gathered]
+        cdef ssize_t size = recv(fd, at, READ_BYTES, MSG_DONTWAIT)
+        cdef Argument key
+        if size <= 0:
+            return False
+        line.busy = 0
+        if size >= BUSY_READ_BYTES:
+            self.busy_reads += 1
+            line.busy = self.busy_reads
+        read[0] = Read(fd, at, size, 0, 0)
+        if self.readers and find_key(at, size, &key):
+            read.slot, read.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
+            fetch_slot(&line.engine.table.root, read.slot)
+        self.readers.append(line)
+        self.gathered += size
+        if self.gathered >= GATHERED_BYTES or len(self.readers) == READS_MAX_COUNT:
+            self.run_reads()
+        return True
+
+    cdef int run_reads(self) except -1:
+        """Run what clients have sent, and send the replies."""
+        cdef int at, count = len(self.readers)
+        cdef Read* reads = self.reads
+        cdef Line line
+        try:
+            for at in range(count):
+                if at + 2 < count:
+                    fetch_place(&(<Line>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
+                if at + 1 < count:
+                    fetch_record(&(<Line>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
+                line = <Line>self.readers[at]
+                if self.lines[reads[at].fd] is line:
+                    line.engine.core.received += reads[at].size
+                    self.run(reads[at].fd, line, reads[at].at, reads[at].size)
+                    continue
+                # What another client has sent has ended it, or changed what it may do.
+                self.calm = False
+                try:
+                    line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
+                except Exception as error:
+                    line.protocol.failed(error)
+        finally:
+            self.readers.clear()
+            self.gathered = 0
+        return 0
+
+    cdef bint serve_peer(self, int fd, PeerLine line) except -1:
+        """See to what another node has sent; False where there is something else to see to."""
+        cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
+        if size <= 0:
+            return False
+        line.door = self
+        try:
+            if line.unsealer is None:
+                line.receive(self.peer_buffer, size, wall_ms())
+            else:
+                line.receive_sealed(self.peer_buffer, size, wall_ms())
+            self.calm = self.calm and line.calm
+        except Exception as error:
+            self.close(fd)
+            line.link.failed(error)
+        finally:
+            line.door = None
+        return True
+
+    cdef int run(self, int fd, Line line, const char* data, size_t size) except -1:
+        """Run what was read, and what waits, and send the replies."""
+        cdef Engine engine = line.engine
+        cdef PendingBatch pending
+        cdef ssize_t sent = 0
+        cdef Output out = engine.core.take_output()
+        try:
+            line.release()
+            engine.run(data, size, wall_ms(), &out)
+            self.mind_calls(engine.core)
+            pending = engine.pending
+            if pending is not None:
+                if self.serving:
+                    self.post = engine.router.post
+                    self.post.at_door = True
+            if engine.long_texts is not None:
+                engine.core.sent += out.size + engine.long_bytes
+                self.lines[fd] = None
+                self.calm = False
+                line.protocol.served(engine.pieces_of(&out))
+                return 0
+            # What the client was told meanwhile may wait for room: the replies are behind that.
+            if out.size and self.lines[fd] is line:
+                if self.serving and out.size <= READ_BYTES and not engine.must_stop():
+                    self.hold(line, &out)
+                    sent = out.size
+                else:
+                    sent = max(<ssize_t>0, send(fd, out.at, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+                    engine.core.sent += out.size
+            if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.held_size)):
+                self.lines[fd] = None
+                self.calm = False
+                line.protocol.served(PyBytes_FromStringAndSize(out.at + sent, out.size - sent))
+                return 0
+            if pending is not None:
+                # Its end is seen to here, too.
+                pending.door, pending.line, pending.fd = self, line, fd
+            if engine.table.dirty or engine.table.lapsed:
+                self.note_change(engine.table, line.protocol)
+        except Exception as error:
+            self.lines[fd] = None
+            line.protocol.failed(error)
+        finally:
+            engine.long_texts = None
+            engine.core.give_back(&out)
+        return 0

@@ -1,0 +1,767 @@
+# Requests whose keys other nodes have: those of one turn for one node, of all connections, leave in one message and come back in
+# one.
+#
+# It is done so with commands on one key each, of clients of whom nothing more is to be known
+# (`hypercache.routing.router.Router.passes_on`). All others go the way of `hypercache.routing.forwarding`, and so does whatever is
+# no plain reply. A proxy does the same with all commands on one key, and has GETs wait for others of their key as
+# `hypercache.proxy.batches` does. What is said there of order holds here, too: a connection has one pending batch at a time, and what one node is to
+# do of it travels in one message.
+
+from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
+
+cdef size_t SHORT_BUNDLE_BYTES = FORWARD_BATCH_BYTES, UNDER_WAY_BYTES = FORWARD_MAX_BYTES, UNDER_WAY_COUNT = FORWARDS_MAX_COUNT
+cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
+
+cdef enum:
+    # So much leaves at once: a node has room for the replies to about as many in one message.
+    POST_COUNT = 1024
+    POST_BYTES = 1 << 18
+    PENDING_BATCH_BYTES = 1 << 20
+    # Nobody joins the GETs of a longer pipeline: to keep their keys costs as much as a node takes to answer them.
+    JOINED_MAX_COUNT = 8
+
+
+cdef struct Stop:
+    int forwarded_batch  # which of a pending batch's forwarded batches has the reply; -1 for what ran here
+    int op
+    # Of what ran here: where its reply ends among the own ones, and how many long strings there are up to there.
+    size_t own_end
+    int long_count
+
+
+@cython.final
+cdef class Post:
+    """What is to leave for other nodes.
+
+    Args:
+        other: sees to the bundles that need more than to be sent and answered (`hypercache.routing.bundles.Bundles`).
+        forwarding: counts what is under way.
+        timeout: how long a command may take, in seconds.
+        reads: the reads that a proxy has under way (`hypercache.proxy.batches.Batches`); None at a node.
+
+    Attributes:
+        lines: by node, the link that the last bundle went over.
+    """
+
+    cdef object other, forwarding, reads
+    cdef double timeout
+    cdef public dict lines
+    cdef dict troubles
+    # What GETs may join, and for which store, level and protocol that was asked last.
+    cdef object lane, lane_store, lane_level
+    cdef bint lane_resp3
+    # The log that has admitted a plain SET since the last flush; None for none.
+    cdef object admitting
+    cdef dict bundles
+    # What guards and logs are to hear of (`gates.pxi`).
+    cdef list gated
+    # How many commands there are, and how long they are.
+    cdef int count
+    cdef size_t size
+    # Somebody puts something in.
+    cdef int busy
+    # A door sends all that its round makes; it is doing so.
+    cdef bint at_door, ends_round
+
+    def __cinit__(self, other, forwarding, double timeout, reads=None):
+        self.other, self.forwarding, self.troubles, self.timeout, self.reads = other, forwarding, forwarding.troubles, timeout, reads
+        self.lines = {}
+        self.bundles = {}
+        self.gated = []
+
+    cdef Bundle bundle_for(self, node, store, bint resp3, bint writes):
+        key = (node, store, resp3, writes)
+        bundle = self.bundles.get(key)
+        if bundle is None:
+            bundle = self.bundles[key] = Bundle(self, node, store, resp3, writes)
+        return <Bundle>bundle
+
+    cdef object lane_for(self, Engine engine):
+        """Return the reads that a client's GETs may join, by their keys; None where none may."""
+        level = engine.store.level
+        if engine.store is not self.lane_store or level is not self.lane_level or engine.resp3 != self.lane_resp3:
+            self.lane = self.reads.lane_for(engine.store, 3 if engine.resp3 else 2)
+            self.lane_store, self.lane_level, self.lane_resp3 = engine.store, level, engine.resp3
+        return self.lane
+
+    cdef bint send(self, Bundle bundle) except -1:
+        """Send a bundle that is short, to a node that answers; False where that is for Python, and nothing was done.
+
+        It leaves now, or with the changes that Python tells that node at the end of this turn.
+        """
+        cdef Sender line = self.lines.get(bundle.node)
+        cdef size_t size = bundle.out.size, waiting, waiting_bytes
+        cdef uint8_t[3] head
+        cdef uint32_t number
+        cdef bytes store
+        if line is None or not line.peer.member or bundle.node in self.troubles:
+            return False
+        waiting, waiting_bytes = self.forwarding.waiting + bundle.count, self.forwarding.waiting_bytes + size
+        if size > SHORT_BUNDLE_BYTES or size >= bundle.count * KEPT_BYTES or waiting > UNDER_WAY_COUNT or waiting_bytes > UNDER_WAY_BYTES:
+            return False
+        number, store = line.next_number(), bundle.store.encode()
+        if not number:
+            return False
+        head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>bundle.resp, 0
+        line.begin(COMMAND, IS_NUMBERED, number)
+        add(&line.out, <char*>head, 3)
+        add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
+        add(&line.out, bundle.out.at, size)
+        if not line.end():
+            return False
+        bundle.deadline = <double>line.seconds() + self.timeout
+        line.expect(number, COMMAND, COMMAND_REPLY, bundle, self.timeout)
+        self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
+        self.forwarding.sent += bundle.count
+        line.send(self.ends_round or not bundle.writes)
+        return True
+
+    cdef int hand_in(self) except -1:
+        """Have guards and logs hear of all batches that are whole; no connection goes on meanwhile."""
+        self.busy += 1
+        self.admitting = None
+        try:
+            hand_in_all(self.gated)
+        finally:
+            self.busy -= 1
+        return 0
+
+    cdef int flush(self) except -1:
+        """Send all there is, unless somebody puts something in: who does that sends it."""
+        cdef dict bundles
+        cdef GatedBatch batch
+        while (self.bundles or self.gated) and not (self.busy or self.at_door):
+            bundles, self.bundles = self.bundles, {}
+            self.count = self.size = 0
+            for bundle in bundles.values():
+                if not self.send(bundle):
+                    self.other.send(bundle)
+            self.hand_in()
+            gated, self.gated = self.gated, []
+            self.busy += 1
+            try:
+                for batch in gated:
+                    if batch.is_answered:
+                        batch.released(batch.outcome)
+            finally:
+                self.busy -= 1
+        return 0
+
+
+@cython.final
+cdef class Bundle:
+    """Commands of several connections that one node is sent in one message. It is the sink of the answer.
+
+    Attributes:
+        node: its id.
+        store: the store that they are for.
+        resp: the version of the protocol that the replies are to have.
+        count: how many commands they are.
+        writes: whether there are any among them that write.
+        written: the keys that they write, where this is a proxy.
+        deadline: when nothing of it is tried again any more, by the reactor's clock.
+    """
+
+    cdef Post post
+    cdef readonly object node, store
+    cdef readonly int resp, count
+    cdef readonly bint writes
+    cdef readonly list written
+    cdef public double deadline
+    cdef list forwarded_batches
+    cdef Output out
+
+    def __cinit__(self, Post post, node, store, bint resp3, bint writes):
+        self.post = post
+        self.node = node
+        self.store = store
+        self.resp = 3 if resp3 else 2
+        self.writes = writes
+        self.written = []
+        self.forwarded_batches = []
+
+    def __dealloc__(self):
+        free(self.out.at)
+
+    @property
+    def commands(self):
+        """The commands, encoded."""
+        return PyBytes_FromStringAndSize(self.out.at, self.out.size)
+
+    @property
+    def size(self):
+        """How long they are, in bytes."""
+        return self.out.size
+
+    @property
+    def session(self):
+        """That of one of the clients."""
+        return (<ForwardedBatch>self.forwarded_batches[0]).pending.engine.session
+
+    def __call__(self, number, answer):
+        """Take the replies, the message that has them, or what came in its place."""
+        forwarding = self.post.forwarding
+        if self.out.size > SHORT_BUNDLE_BYTES:
+            forwarding.count(-self.count, -self.size)
+        else:
+            forwarding.waiting -= self.count
+            forwarding.waiting_bytes -= self.out.size
+        replies = answer if type(answer) is bytes else getattr(answer, "replies", None)
+        if replies is None:
+            self.post.other.take_failure(self, answer)
+            return
+        if self.written or self.node in self.post.troubles:
+            forwarding.delivered(self.node, self.session, self.written)
+        forwarding.answered += self.count
+        self.take(replies)
+
+    cdef int take(self, bytes replies) except -1:
+        """Give replies to who waits for them.
+
+        Python looks at those of a forwarded batch where there is an error among them, or not one for each command; None is in their
+        place where the bytes are no replies.
+        """
+        cdef ForwardedBatch forwarded_batch
+        cdef const char* at = PyBytes_AS_STRING(replies)
+        cdef size_t size = PyBytes_GET_SIZE(replies), begin = 0, end = 0, next
+        cdef int found
+        cdef bint sound = True, plain
+        cdef list left = []
+        self.post.busy += 1
+        try:
+            for forwarded_batch in self.forwarded_batches:
+                begin = end
+                found = 0
+                plain = True
+                while sound and found < forwarded_batch.count and end < size:
+                    plain = plain and at[end] != c"-"
+                    next = reply_end(at, end, size)
+                    if not next:
+                        sound = False
+                        break
+                    end = next
+                    found += 1
+                joined = forwarded_batch.close()
+                if sound and plain and found == forwarded_batch.count:
+                    forwarded_batch.settle(replies, begin, end)
+                else:
+                    left.append((forwarded_batch, replies[begin:end] if sound else None))
+                if joined:
+                    settle_joined(joined, replies, begin, end, sound, left)
+        finally:
+            self.post.busy -= 1
+            self.forwarded_batches = None
+        self.post.flush()
+        if left or not sound or end != size:
+            self.post.other.take_left(self, left, sound=sound and end == size)
+        return 0
+
+    def untaken(self):
+        """Return all forwarded batches: there are no replies."""
+        cdef ForwardedBatch each
+        forwarded_batches, self.forwarded_batches = self.forwarded_batches, None
+        cdef list joined = []
+        for each in forwarded_batches:
+            joined += [waiting for _, waiting in each.close() or ()]
+        return forwarded_batches + joined
+
+
+@cython.final
+cdef class ForwardedBatch:
+    """What one node is to do of one connection's pending batch, in order.
+
+    Attributes:
+        count: how many commands.
+        joins: it is a GET that waits for the reply to another one of its key.
+    """
+
+    cdef PendingBatch pending
+    cdef Bundle bundle
+    cdef readonly int count
+    cdef readonly bint joins
+    # Of GETs that others may join: their keys, where they are found by these, and the number of the run. Who has joined them, each with
+    # the place of the GET; None for nobody.
+    cdef list keys, joined
+    cdef dict lane
+    cdef int64_t number
+    # The command of one that joins.
+    cdef bytes command
+    cdef size_t first, last  # where they stand in the bundle
+    cdef bytes replies
+    cdef size_t begin, end   # where their replies stand
+
+    @property
+    def commands(self):
+        """The commands, encoded."""
+        if self.joins:
+            return self.command
+        return PyBytes_FromStringAndSize(self.bundle.out.at + self.first, self.last - self.first)
+
+    @property
+    def session(self):
+        """That of the client."""
+        return self.pending.engine.session
+
+    @property
+    def call(self):
+        """Runs a command here, for the client."""
+        return self.pending.engine.other.call_here
+
+    def answer(self, bytes replies not None):
+        """Take the replies, joined, from who has looked at them."""
+        self.settle(replies, 0, PyBytes_GET_SIZE(replies))
+        self.bundle.post.flush()
+
+    cdef int settle(self, bytes replies, size_t begin, size_t end) except -1:
+        self.replies, self.begin, self.end = replies, begin, end
+        self.pending.missing -= 1
+        if not self.pending.missing:
+            self.pending.end()
+        return 0
+
+    cdef list close(self):
+        """Let nobody join it any more; return who has."""
+        if self.keys is None:
+            return None
+        for key in self.keys:
+            # One that another run has opened meanwhile is closed with it: that costs a request, and nothing else.
+            self.lane.pop(key, None)
+        joined, self.joined, self.keys = self.joined, None, None
+        if joined:
+            self.bundle.post.reads.waiting -= len(joined)
+        return joined
+
+
+cdef int settle_joined(list joined, bytes replies, size_t begin, size_t end, bint sound, list left) except -1:
+    """Give the replies to GETs, which stand between two places, to those who wait for them; see `Bundle.take`."""
+    cdef const char* at = PyBytes_AS_STRING(replies)
+    cdef list ends = [begin]
+    cdef ForwardedBatch waiting
+    cdef size_t first, last
+    while sound and begin < end:
+        begin = reply_end(at, begin, end)
+        ends.append(begin)
+    for place, waiting in joined:
+        if not sound or place + 1 >= len(ends):
+            left.append((waiting, b"" if sound else None))
+            continue
+        first, last = ends[place], ends[place + 1]
+        if at[first] == c"-":
+            left.append((waiting, replies[first:last]))
+        else:
+            waiting.settle(replies, first, last)
+    return 0
+
+
+@cython.final
+cdef class PendingBatch:
+    """Commands of one connection, side by side at the nodes that have their keys."""
+
+    cdef Engine engine
+    cdef list forwarded_batches
+    cdef Stop* stops
+    cdef int count, room, missing
+    # Where the first request stands behind them.
+    cdef size_t end_at
+    cdef bint writes
+    # The replies to what ran here, and the long strings among them as `Engine` has those.
+    cdef Output own
+    cdef list long_texts
+    # Reads that a log has let run; None where there are none.
+    cdef GatedBatch reads
+    cdef int64_t since_ns
+    # Who goes on with the connection; None where that is not compiled code.
+    cdef Door door
+    cdef Line line
+    cdef int fd
+
+    def __cinit__(self, Engine engine):
+        self.engine = engine
+        self.forwarded_batches = []
+
+    def __dealloc__(self):
+        free(self.stops)
+        free(self.own.at)
+
+    cdef int add(self, int forwarded_batch, int op) except -1:
+        cdef Stop* stops
+        if self.count == self.room:
+            stops = <Stop*>realloc(self.stops, (4 * self.room + 4) * sizeof(Stop))
+            if stops == NULL:
+                raise MemoryError
+            self.stops, self.room = stops, 4 * self.room + 4
+        self.stops[self.count] = Stop(forwarded_batch, op, 0, 0)
+        self.count += 1
+        return 0
+
+    cdef bint is_last(self):
+        """Say whether nothing stands behind its forwarded batches: what ran here may have had other connections go on."""
+        cdef ForwardedBatch forwarded_batch
+        for forwarded_batch in self.forwarded_batches:
+            if forwarded_batch.last != forwarded_batch.bundle.out.size:
+                return False
+        return True
+
+    cdef int begin(self) except -1:
+        """Have the connection wait for it."""
+        self.since_ns = monotonic_ns()
+        self.engine.pending = self
+        self.engine.waits = True
+        return 0
+
+    cdef int end(self) except -1:
+        """Have the connection go on: all replies are there."""
+        cdef Engine engine = self.engine
+        if engine.pending is not self:
+            # The connection is gone.
+            self.forwarded_batches = None
+            return 0
+        if engine.feeding:
+            # It goes on by itself, behind the replies that it has made.
+            return 0
+        if self.door is not None and not engine.finishing and self.door.lines[self.fd] is self.line:
+            self.door.run(self.fd, self.line, NULL, 0)
+        else:
+            engine.other.wake()
+        return 0
+
+
+cdef bint set_out(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+    """Have the requests from a place on run where their keys are, and those that follow; False where that is for Python, and nothing was done."""
+    cdef Reader reader = engine.reader
+    cdef PendingBatch pending
+    cdef GatedBatch gated = None
+    cdef Post post
+    cdef list long_texts = engine.long_texts
+    cdef size_t long_bytes = engine.long_bytes, begin = requests[at].begin
+    cdef int place, status = WHOLE
+    cdef bint writes = False, are_gets = engine.relays
+    cdef bint guarded = engine.table.guarded
+    if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
+        return False
+    if guarded:
+        if not is_on_one_key(engine, &requests[at]):
+            return False
+        engine.see_owned()
+        engine.primaries = engine.router.passes_on_guarded(engine.session)
+    elif engine.clustered:
+        return False
+    elif engine.primaries is None:
+        engine.primaries = engine.router.passes_on(engine.session)
+    if not engine.primaries:
+        return False
+    for place in range(at, found):
+        if not is_passed_on(engine, &requests[place]):
+            return False
+        writes = writes or engine.core.writes[requests[place].op]
+        are_gets = are_gets and requests[place].op == GET
+    engine.core.note_ran()
+    post = engine.router.post
+    reads = post.lane_for(engine) if are_gets else None
+    if reads:
+        pending = joined_reads(engine, post, reads, requests, at, found)
+        if pending is not None:
+            pending.end_at = requests[found - 1].end
+            pending.begin()
+            return True
+    if post.count > POST_COUNT or post.size > POST_BYTES:
+        post.flush()
+    pending = PendingBatch(engine)
+    pending.writes = writes
+    post.busy += 1
+    # Those of what ran before.
+    engine.long_texts = None
+    try:
+        while at < found:
+            for place in range(at, found):
+                if requests[place].end - begin > PENDING_BATCH_BYTES:
+                    # The rest is for the next pending batch.
+                    found = place
+                    status = MORE
+                    break
+            if found == at:
+                break
+            if put_in(post, pending, base, &requests[at], found - at):
+                if guarded and gated is None:
+                    gated = GatedBatch(pending, post)
+                run_all_own(pending, gated, &requests[at], found - at)
+            if reads is not None and pending.count <= JOINED_MAX_COUNT:
+                open_reads(engine, post, pending, reads, &requests[at], found - at)
+            pending.end_at = requests[found - 1].end
+            if status != WHOLE or not pending.is_last() or pending.own.size + engine.long_bytes > engine.replies_max:
+                break
+            reader.keep_arguments()
+            at = 0
+            found = engine.read_batch(base, size, requests, &status)
+            for place in range(found):
+                if (
+                    not is_passed_on(engine, &requests[place])
+                    or (engine.core.writes[requests[place].op] and not writes)
+                    or (are_gets and requests[place].op != GET)
+                ):
+                    # Behind a write may wait what reads: it leaves by itself. So do GETs that others may join.
+                    found = place
+                    break
+    finally:
+        post.busy -= 1
+        pending.long_texts = engine.long_texts
+        engine.long_texts, engine.long_bytes = long_texts, long_bytes
+    pending.begin()
+    return True
+
+
+cdef inline bytes sole_key(Engine engine, Request* request):
+    cdef Argument* key = &engine.reader.arguments[request.first + engine.core.key_at[request.op]]
+    return PyBytes_FromStringAndSize(key.at, key.size)
+
+
+cdef PendingBatch joined_reads(Engine engine, Post post, dict reads, Request* requests, int at, int found):
+    """Have GETs wait for others that are under way, where all of them may; None where they may not (`hypercache.proxy.batches`)."""
+    cdef PendingBatch pending
+    cdef ForwardedBatch other, waiting
+    cdef int64_t seen = engine.session.seen
+    cdef int place
+    cdef list others = []
+    for place in range(at, found):
+        key = sole_key(engine, &requests[place])
+        each = reads.get(key)
+        if each is None or (<ForwardedBatch>each).number <= seen:
+            return None
+        others.append((key, each))
+    if not post.reads.joins(len(others)):
+        return None
+    pending = PendingBatch(engine)
+    for key, each in others:
+        other, waiting = each, ForwardedBatch()
+        waiting.pending, waiting.bundle = pending, other.bundle
+        waiting.joins, waiting.count = True, 1
+        waiting.command = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(key), key)
+        if other.joined is None:
+            other.joined = []
+        other.joined.append((other.keys.index(key), waiting))
+        pending.add(len(pending.forwarded_batches), GET)
+        pending.forwarded_batches.append(waiting)
+        pending.missing += 1
+    engine.last_op = GET
+    engine.runs += len(others)
+    return pending
+
+
+cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, Request* requests, int count) except -1:
+    """Let others join GETs that were put into bundles."""
+    cdef ForwardedBatch forwarded_batch
+    cdef int at, first = pending.count - count
+    cdef int64_t number = post.reads.number + 1
+    post.reads.number = number
+    for at in range(count):
+        forwarded_batch = pending.forwarded_batches[pending.stops[first + at].forwarded_batch]
+        if forwarded_batch.keys is None:
+            forwarded_batch.keys = []
+            forwarded_batch.lane = reads
+            forwarded_batch.number = number
+        key = sole_key(engine, &requests[at])
+        forwarded_batch.keys.append(key)
+        reads[key] = forwarded_batch
+    return 0
+
+
+cdef inline bint is_away(Engine engine, Request* request) noexcept:
+    """Say whether a command that is known has its key at another node; of others nobody knows a slot."""
+    return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
+
+
+cdef inline bint is_own(Engine engine, Request* request) noexcept:
+    return engine.owns == NULL or engine.owns[request.slot]
+
+
+cdef inline bint is_on_one_key(Engine engine, Request* request) noexcept:
+    """Say whether a command is on one key and nothing else, answers at once, and may surely be run by its client."""
+    cdef Core core = engine.core
+    cdef int op = request.op
+    if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.texts is not None:
+        return False
+    if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.least[op] <= request.count <= core.most[op]:
+        return False
+    if not (core.has_slot[op] or (MGET <= op <= TOUCH and request.count == 2)):
+        return False
+    return engine.allows == NULL or engine.has_right(request)
+
+
+cdef inline bint is_passed_on(Engine engine, Request* request) except -1:
+    return is_on_one_key(engine, request) and (is_own(engine, request) or <bint>engine.primaries[request.slot])
+
+
+cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
+    """Put commands for other nodes into their bundles; return whether there are some for this one."""
+    cdef Engine engine = pending.engine
+    cdef ForwardedBatch forwarded_batch
+    cdef Bundle bundle
+    cdef Request* request
+    cdef int at, which
+    cdef bint own = False
+    for at in range(count):
+        request = &requests[at]
+        engine.last_op = request.op
+        if is_own(engine, request):
+            pending.add(-1, request.op)
+            own = True
+            continue
+        node = engine.primaries[request.slot]
+        for which in range(len(pending.forwarded_batches)):
+            forwarded_batch = pending.forwarded_batches[which]
+            if forwarded_batch.bundle.node == node:
+                break
+        else:
+            which = len(pending.forwarded_batches)
+            forwarded_batch = ForwardedBatch()
+            forwarded_batch.pending = pending
+            forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes)
+            forwarded_batch.first = forwarded_batch.bundle.out.size
+            forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
+            pending.forwarded_batches.append(forwarded_batch)
+            pending.missing += 1
+        bundle = forwarded_batch.bundle
+        add(&bundle.out, base + request.begin, request.end - request.begin)
+        bundle.count += 1
+        post.count += 1
+        post.size += request.end - request.begin
+        forwarded_batch.count += 1
+        forwarded_batch.last = bundle.out.size
+        if engine.relays and engine.core.writes[request.op]:
+            bundle.written.append(sole_key(engine, request))
+        pending.add(which, request.op)
+    engine.runs += count
+    return own
+
+
+cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, int count) except -1:
+    """Run those that are for this node. ``gated`` hears of them, where the store has a guard."""
+    cdef Engine engine = pending.engine
+    cdef Stop* stop
+    cdef int at
+    for at in range(count):
+        engine.fetch_ahead(requests, at, count)
+        if is_own(engine, &requests[at]):
+            run_own(engine, &requests[at], &pending.own)
+            stop = &pending.stops[pending.count - count + at]
+            stop.own_end, stop.long_count = pending.own.size, 0 if engine.long_texts is None else len(engine.long_texts)
+            if gated is not None:
+                gated.add(&requests[at], engine.list_of(&requests[at]))
+    return 0
+
+
+cdef int run_own(Engine engine, Request* request, Output* out) except -1:
+    """Run one that is for this node."""
+    cdef Core core = engine.core
+    cdef bytes text
+    if not engine.execute(request, out):
+        core.has_called = True
+        call = engine.other.call_here
+        if engine.table.guarded:
+            call = engine.router.bounded(engine.session, call)
+        reply = call(core.entries[request.op], engine.list_of(request))
+        for text in ((reply,) if type(reply) is bytes else reply):
+            engine.add_text(text, out)
+        if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
+            core.server.count_error(core.entries[request.op], reply)
+    return 0
+
+
+cdef bint take_pending_batch(Engine engine, Output* out) except -1:
+    """Take the replies to what other nodes were to do; False where they are not all there."""
+    cdef PendingBatch pending = engine.pending
+    cdef ForwardedBatch forwarded_batch
+    cdef Core core = engine.core
+    cdef int64_t took
+    cdef int at, which, text = 0
+    cdef size_t begin = 0, end
+    if pending.missing:
+        return False
+    engine.pending = None
+    engine.waits = len(<list>engine.other.stalled_requests) > 0
+    if engine.relays:
+        engine.session.seen = (<Post>engine.router.post).reads.number
+    if pending.reads is not None:
+        run_cleared(engine, pending, out)
+    took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
+    for at in range(pending.count):
+        core.note_one(pending.stops[at].op, took)
+    if not pending.forwarded_batches and pending.long_texts is None:
+        add(out, pending.own.at, pending.own.size)
+    elif len(pending.forwarded_batches) == 1 and pending.own.at == NULL and pending.long_texts is None:
+        forwarded_batch = pending.forwarded_batches[0]
+        add_slice(engine, forwarded_batch, forwarded_batch.end, out)
+    else:
+        for at in range(pending.count):
+            which = pending.stops[at].forwarded_batch
+            if which < 0:
+                while text < pending.stops[at].long_count:
+                    end, long_text = pending.long_texts[text]
+                    add(out, pending.own.at + begin, end - begin)
+                    engine.add_text(long_text, out)
+                    begin, text = end, text + 1
+                end = pending.stops[at].own_end
+                add(out, pending.own.at + begin, end - begin)
+                begin = end
+            else:
+                forwarded_batch = pending.forwarded_batches[which]
+                add_slice(engine, forwarded_batch, reply_end(PyBytes_AS_STRING(forwarded_batch.replies), forwarded_batch.begin, forwarded_batch.end), out)
+    # Each forwarded batch knows its pending batch.
+    pending.forwarded_batches = None
+    if out.size + engine.long_bytes > engine.replies_max:
+        engine.large = True
+    return True
+
+
+cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, Output* out) except -1:
+    """Add the next replies of a forwarded batch; a long one is handed on without being copied twice."""
+    cdef size_t begin = forwarded_batch.begin
+    forwarded_batch.begin = end
+    if end - begin <= LONG_VALUE_BYTES:
+        return add(out, PyBytes_AS_STRING(forwarded_batch.replies) + begin, end - begin)
+    return engine.add_text(forwarded_batch.replies[begin:end], out)
+
+
+cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:
+    """Return where the reply ends that begins there; 0 where there is no whole one (`hypercache.resp.reply_scanner.reply_end`)."""
+    cdef int64_t missing = 1, number
+    cdef size_t begin
+    cdef char kind
+    cdef bint negative
+    while missing:
+        missing -= 1
+        if at >= size:
+            return 0
+        kind = data[at]
+        at += 1
+        if kind in (c"+", c"-", c":", c"_", c",", c"#", c"("):
+            while at < size and data[at] != c"\r":
+                at += 1
+            if size - at < 2 or at >= size:
+                return 0
+            at += 2
+            continue
+        negative = at < size and data[at] == c"-"
+        at += negative
+        number = 0
+        begin = at
+        while at < size and c"0" <= data[at] <= c"9" and at - begin < 18:
+            number = number * 10 + (data[at] - c"0")
+            at += 1
+        if at == begin or at + 2 > size or data[at] != c"\r":
+            return 0
+        at += 2
+        if negative:
+            number = -1
+        if kind in (c"$", c"=", c"!"):
+            if number >= 0:
+                if <uint64_t>number + 2 > size - at:
+                    return 0
+                at += <size_t>number + 2
+        elif kind in (c"*", c"~", c">"):
+            missing += max(<int64_t>0, number)
+        elif kind in (c"%", c"|"):
+            missing += 2 * max(<int64_t>0, number) + (kind == c"|")
+        else:
+            return 0
+    return at

@@ -1,0 +1,361 @@
+# What clients are sent without having asked: messages of channels, gathered while requests run and sent to each subscriber
+# together.
+
+cdef enum:
+    # What may be listened to, as `hypercache.resp.pubsub.channels` numbers it.
+    CHANNEL_KIND = 0
+    PATTERN_KIND = 1
+    SHARD_KIND = 2
+    # What is gathered goes out at the latest when it is so much.
+    FAN_OUT_MAX_BYTES = 65536
+    FAN_OUT_MAX_COUNT = 1024
+    # Who hears of a channel is looked up once, for so many.
+    ROUTES_MAX_COUNT = 4096
+    ROUTED_NAME_MAX_BYTES = 256
+    # Between so many clients it is looked whether others are to have their turn.
+    TOLD_AT_ONCE_COUNT = 16
+    # Messages that have waited are sent together up to this size.
+    TOLD_TOGETHER_MAX_BYTES = 32768
+    # So much longer than usual a turn may take where much has been published since the first of those who wait was due.
+    FAN_OUT_TURNS_MAX_COUNT = 5
+    # From so much on, publishing waits for them.
+    FAN_OUT_BEHIND_MAX_BYTES = 1 << 20
+
+# The shortest time that has the reactor serve everybody else first.
+cdef double FAN_OUT_PAUSE_SECONDS = 1e-6
+
+cdef struct Said:
+    # One message to those who listen to one name.
+    int audience
+    # Of the same audience.
+    int next
+    size_t at, size
+
+
+@cython.final
+cdef class Audience:
+    """Those who listen to one name, as `hypercache.resp.pubsub.channels.Channels` has them."""
+
+    cdef dict listeners
+    # Its place among those for whom something is gathered, -1 for none, and its first and last message.
+    cdef int number, first, last
+
+    def __cinit__(self, dict listeners):
+        self.listeners = listeners
+        self.number = -1
+
+
+@cython.final
+cdef class Route:
+    """Who hears of a channel: of each audience also what a message to it begins with."""
+
+    cdef list audiences, heads
+    cdef bint elsewhere
+
+
+@cython.final
+cdef class Share:
+    """Clients that hear the same of what is gathered: that of an audience, and of those by which they came to be in another share."""
+
+    cdef Share before
+    cdef int number
+    cdef dict behind
+    cdef list sessions
+
+    def __cinit__(self, Share before, int number):
+        self.before = before
+        self.number = number
+        self.behind = {}
+        self.sessions = []
+
+
+@cython.final
+cdef class FanOut:
+    """Tells subscribers of messages, all of a turn of the reactor at once.
+
+    What a client is sent is encoded once for all who hear the same, whichever channels that comes from. Its order is that in which
+    it was published. Where there are many, others are served between them; whoever asks for something meanwhile is told first.
+
+    Args:
+        channels: who listens to what (`hypercache.resp.pubsub.channels.Channels`).
+    """
+
+    cdef object channels
+    # By kind and name.
+    cdef dict routes, audiences
+    cdef list due
+    cdef Output said
+    cdef Said[FAN_OUT_MAX_COUNT] messages
+    cdef int count
+    # Whether `flush` will be called at the end of this turn, and `go_on` in one of the next.
+    cdef bint scheduled, going_on
+    # What those are to be told whose turn is yet to come: a text, or several.
+    cdef dict owed
+    # They in their order, each with how much had been published before; and how much has been by now.
+    cdef object waiting
+    cdef int64_t published_bytes
+
+    def __cinit__(self, channels):
+        self.channels = channels
+        self.routes = {}
+        self.audiences = {}
+        self.due = []
+        self.owed = {}
+        self.waiting = deque()
+
+    def __dealloc__(self):
+        free(self.said.at)
+
+    def forget(self, tuple name=None):
+        """Look up anew who hears of what: somebody is the first to listen to a name, or was the last; None for any number of names."""
+        if name is None or name[0] == PATTERN_KIND:
+            self.routes.clear()
+        else:
+            self.routes.pop(name, None)
+        self.audiences.pop(name, None)
+
+    def tell(self, int kind, bytes channel not None, bytes message not None):
+        """Tell the listeners of this node; return how many that are."""
+        return self.say(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+
+    cdef Route route_to(self, int kind, bytes channel):
+        cdef tuple name = (kind, channel)
+        cdef object found = self.routes.get(name)
+        cdef Route route
+        cdef Audience audience
+        if found is not None:
+            return <Route>found
+        route = Route()
+        route.audiences, route.heads = [], []
+        route.elsewhere = self.channels.is_heard_elsewhere(kind, channel)
+        for each, listeners, head in self.channels.heard_by(kind, channel):
+            audience = self.audiences.get(each)
+            if audience is None:
+                audience = self.audiences[each] = Audience(listeners)
+            route.audiences.append(audience)
+            route.heads.append(head)
+        if len(self.routes) >= ROUTES_MAX_COUNT:
+            self.routes.clear()
+        if PyBytes_GET_SIZE(channel) <= ROUTED_NAME_MAX_BYTES:
+            self.routes[name] = route
+        return route
+
+    cdef Py_ssize_t say(self, Route route, const char* text, size_t size) except -1:
+        cdef Py_ssize_t receivers = 0
+        cdef Audience audience
+        cdef bytes head
+        cdef Said* message
+        for audience, head in zip(route.audiences, route.heads):
+            receivers += len(audience.listeners)
+            if self.count == FAN_OUT_MAX_COUNT or self.said.size >= FAN_OUT_MAX_BYTES:
+                self.flush()
+            message = &self.messages[self.count]
+            message.at, message.next = self.said.size, -1
+            add(&self.said, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+            add_bulk(&self.said, text, size)
+            message.size = self.said.size - message.at
+            if audience.number < 0:
+                audience.number, audience.first = len(self.due), self.count
+                self.due.append(audience)
+            else:
+                self.messages[audience.last].next = self.count
+            audience.last = self.count
+            message.audience = audience.number
+            self.count += 1
+        if self.count and not self.scheduled:
+            clock = self.channels.clock
+            if clock is None:
+                self.flush()
+            else:
+                self.scheduled = True
+                clock.callLater(0, self.end_turn)
+        return receivers
+
+    def end_turn(self):
+        """Send what was gathered in this turn."""
+        self.scheduled = False
+        self.flush()
+
+    cpdef flush(self, session=None):
+        """Send what is gathered: this turn ends, or who listens changes.
+
+        Args:
+            session: one that must have heard everything by now, as it is to be sent something else.
+        """
+        if self.count:
+            self.spread()
+        if session is not None and self.owed:
+            self.settle(session)
+
+    cdef int spread(self) except -1:
+        """Tell everybody of what is gathered, or have them wait for their turn."""
+        cdef list shares
+        cdef Share share
+        cdef bytes message, as_push
+        cdef int64_t before = self.published_bytes, end
+        cdef int told = 0
+        cdef bint in_turn = self.channels.clock is not None, at_once
+        while self.behind() > FAN_OUT_BEHIND_MAX_BYTES:
+            self.tell_some()
+        try:
+            shares = [(share, self.text_for(share, False), self.text_for(share, True)) for share in self.shares()]
+        finally:
+            # First: whoever is cut for not reading leaves its channels, and comes here again.
+            self.published_bytes += self.said.size
+            self.drop()
+        at_once = not self.owed
+        end = monotonic_ns() + TURN_NS
+        for share, message, as_push in shares:
+            for session in share.sessions:
+                if at_once:
+                    session.push(message if session.resp == 2 else as_push)
+                    told += 1
+                    at_once = not in_turn or told % TOLD_AT_ONCE_COUNT or monotonic_ns() < end
+                else:
+                    self.owe(session, message if session.resp == 2 else as_push, before)
+        if self.owed and not self.going_on:
+            self.going_on = True
+            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.go_on)
+        return 0
+
+    cdef int owe(self, session, bytes text, int64_t before) except -1:
+        """Have a client told something when it is its turn."""
+        cdef object texts = self.owed.get(session)
+        if texts is None:
+            self.owed[session] = text
+            self.waiting.append((session, before))
+        elif type(texts) is list:
+            texts.append(text)
+        else:
+            self.owed[session] = [texts, text]
+        return 0
+
+    cdef int settle(self, session) except -1:
+        """Tell a client all that it is to be told by now."""
+        cdef object texts = self.owed.pop(session, None)
+        cdef list together
+        cdef size_t size = 0
+        cdef bytes text
+        if type(texts) is not list:
+            if texts is not None:
+                session.push(texts)
+            return 0
+        together = []
+        for text in texts:
+            # What waits for those who do not read is the same piece of memory for all of them.
+            if together and (size + PyBytes_GET_SIZE(text) > TOLD_TOGETHER_MAX_BYTES or not is_served(session)):
+                session.push(b"".join(together))
+                together, size = [], 0
+            together.append(text)
+            size += PyBytes_GET_SIZE(text)
+        session.push(b"".join(together))
+        return 0
+
+    cdef int64_t behind(self) except -1:
+        """Return how much was published since the first of those who wait was due."""
+        return self.published_bytes - <int64_t>self.waiting[0][1] if self.waiting else 0
+
+    cdef int tell_some(self) except -1:
+        """Tell those who wait, for a moment."""
+        cdef int64_t end = monotonic_ns() + TURN_NS * min(FAN_OUT_TURNS_MAX_COUNT, 1 + self.behind() // FAN_OUT_MAX_BYTES)
+        cdef int told = 0
+        while self.waiting:
+            self.settle(self.waiting.popleft()[0])
+            told += 1
+            if told % TOLD_AT_ONCE_COUNT == 0 and monotonic_ns() > end:
+                break
+        return 0
+
+    def go_on(self):
+        """Tell some more of those who wait: others were served since."""
+        self.going_on = False
+        self.tell_some()
+        if self.waiting and not self.going_on:
+            self.going_on = True
+            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.go_on)
+
+    cdef void drop(self):
+        cdef Audience audience
+        for audience in self.due:
+            audience.number = -1
+        self.due.clear()
+        self.count = 0
+        self.said.size = 0
+        if self.said.room > SPARE_MAX_BYTES:
+            free(self.said.at)
+            self.said.at, self.said.room = NULL, 0
+
+    cdef list shares(self):
+        """Return the clients that are to hear something, together with those who hear the same."""
+        cdef Audience audience
+        cdef Share nothing, share
+        cdef dict found
+        cdef list all_shares
+        if len(self.due) == 1:
+            share = Share(None, 0)
+            share.sessions = list((<Audience>self.due[0]).listeners)
+            return [share]
+        nothing, found, all_shares = Share(None, -1), {}, []
+        for audience in self.due:
+            for session in audience.listeners:
+                before = found.get(session, nothing)
+                share = (<Share>before).behind.get(audience.number)
+                if share is None:
+                    share = (<Share>before).behind[audience.number] = Share(None if before is nothing else before, audience.number)
+                    all_shares.append(share)
+                found[session] = share
+        for session, share in found.items():
+            share.sessions.append(session)
+        for share in all_shares:
+            # They refer to each other: nothing is to wait for the garbage collector.
+            share.behind = None
+        return all_shares
+
+    cdef bytes text_for(self, Share share, bint as_push):
+        """Return what a share of the clients is sent, in RESP2 or as pushes of RESP3."""
+        cdef Output out = Output(NULL, 0, 0)
+        cdef Said* message
+        cdef uint8_t[FAN_OUT_MAX_COUNT] heard
+        cdef int at
+        cdef bint only = share.before is None
+        if not any([(session.resp != 2) == as_push for session in share.sessions]):
+            # Nobody, too, where all have gone on to another share.
+            return None
+        memset(heard, 0, FAN_OUT_MAX_COUNT)
+        at = (<Audience>self.due[share.number]).first if only else 0
+        while share is not None:
+            heard[share.number] = 1
+            share = share.before
+        try:
+            while 0 <= at < self.count:
+                message = &self.messages[at]
+                if heard[message.audience]:
+                    add(&out, self.said.at + message.at, message.size)
+                    if as_push:
+                        out.at[out.size - message.size] = c">"
+                at = message.next if only else at + 1
+            return PyBytes_FromStringAndSize(out.at, out.size)
+        finally:
+            free(out.at)
+
+
+cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output* out) except -1:
+    """Run PUBLISH or SPUBLISH; False where the other engine must: what a client tells itself comes before the reply."""
+    cdef FanOut fan_out = engine.core.fan_out
+    cdef Route route
+    cdef Py_ssize_t receivers
+    if request.count != 3 or engine.listens:
+        return False
+    channel = engine.reader.text_of(&a[1])
+    route = fan_out.route_to(kind, channel)
+    receivers = fan_out.say(route, a[2].at, a[2].size)
+    if route.elsewhere:
+        receivers += fan_out.channels.elsewhere(kind, channel, engine.reader.text_of(&a[2]))
+    add_number(out, c":", receivers)
+    return True
+
+
+cdef bint is_served(session) except -1:
+    """Say whether what a session is told goes to its socket at once."""
+    cdef object line = getattr(session.push, "__self__", None)
+    return type(line) is Line and (<Line>line).is_open()

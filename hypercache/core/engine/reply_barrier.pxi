@@ -1,0 +1,278 @@
+# Requests on a store whose replies wait for something: for a guard (majorities, the disk) behind their run, or for the Raft log.
+#
+# They make a pending batch, as those for other nodes do (`forwarding.pxi`). Guards and logs hear of the batches of all connections when
+# the door's round is over, so what the round has changed is one message to each replica, or one entry. `hypercache.resp.execution.local_run` and
+# `hypercache.resp.execution.engine` have the same in Python, for commands on several keys and for clients of whom more is to be known.
+
+cdef enum:
+    # Up to so much of several connections' writes is one unit of an entry.
+    JOINT_WRITES_BYTES = 1 << 16
+
+cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
+cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
+
+
+@cython.final
+cdef class GatedBatch:
+    """Those commands of a pending batch that are this node's, on a store with a guard or a log."""
+
+    cdef PendingBatch pending
+    cdef Post post
+    cdef object guard, log
+    # Which slots were served here when the commands ran, and theirs.
+    cdef object owned
+    cdef list entries, requests, slots
+    cdef int resp
+    cdef size_t size
+    # `is_answered`: nothing is waited for; `outcome` is what `released` is to be given then.
+    cdef bint is_handed_in, is_answered
+    cdef object outcome
+
+    def __cinit__(self, PendingBatch pending, Post post):
+        cdef Engine engine = pending.engine
+        self.pending, self.post = pending, post
+        self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
+        self.resp = 3 if engine.resp3 else 2
+        self.entries, self.requests, self.slots = [], [], []
+        pending.missing += 1
+        post.gated.append(self)
+        engine.core.post = post
+
+    cdef int add(self, Request* request, list arguments) except -1:
+        self.entries.append(self.pending.engine.core.entries[request.op])
+        self.requests.append(arguments)
+        self.slots.append(request.slot)
+        self.size += request.end - request.begin
+        return 0
+
+    cdef int hand_in(self) except -1:
+        """Have the guard hold the replies, or the log take the commands. No connection goes on meanwhile."""
+        self.is_handed_in = True
+        try:
+            if self.log is None:
+                # Nobody waits for the changes of a slot that was given up since.
+                if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
+                    self.outcome = _LOST_WRITE if self.pending.writes else _LOST_READ
+                self.is_answered = self.outcome is not None or not self.guard.hold(self.entries, self.requests, self.released)
+            elif self.pending.writes:
+                self.log.write(self.resp, self.requests, self.applied)
+            else:
+                self.log.read(self.cleared)
+        except Exception as failure:
+            self.fail(failure)
+        return 0
+
+    cdef int fail(self, failure) except -1:
+        """Answer with an error: one bug must not leave the other clients of the round without replies."""
+        cdef Engine engine = self.pending.engine
+        self.is_answered = True
+        self.outcome = [engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries)
+        return 0
+
+    def released(self, fault):
+        """Let the replies go; where something went wrong, what `applied` takes goes in their place."""
+        if fault is None:
+            self.end()
+        else:
+            self.applied(fault)
+
+    def applied(self, outcome):
+        """Take a reply for each command, or one error line."""
+        cdef PendingBatch pending = self.pending
+        cdef Engine engine = pending.engine
+        cdef bytes reply
+        cdef int at = 0
+        if type(outcome) is str:
+            outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
+        pending.own.size, pending.long_texts = 0, None
+        for entry, reply in zip(self.entries, outcome):
+            while pending.stops[at].forwarded_batch >= 0:
+                at += 1
+            add_reply(engine, entry, reply, &pending.own)
+            pending.stops[at].own_end, pending.stops[at].long_count = pending.own.size, 0
+            at += 1
+        self.end()
+
+    def cleared(self, fault):
+        """Have the reads run when their connection goes on: the log has nothing that they must see any more."""
+        if fault is None:
+            self.pending.reads = self
+        self.released(fault)
+
+    cdef int end(self) except -1:
+        cdef PendingBatch pending = self.pending
+        # It may know this one.
+        self.pending = None
+        pending.missing -= 1
+        if not pending.missing:
+            pending.end()
+        return self.post.flush()
+
+
+@cython.final
+cdef class JointWrites:
+    """Writes of several connections that a log takes as if they were one's: a unit costs each member more than a SET does."""
+
+    cdef list batches
+    cdef size_t size
+
+    def __cinit__(self):
+        self.batches = []
+
+    cdef int add(self, GatedBatch batch) except -1:
+        batch.is_handed_in = True
+        self.batches.append(batch)
+        self.size += batch.size
+        return 0
+
+    cdef bint takes(self, GatedBatch batch) except -1:
+        cdef GatedBatch first = self.batches[0]
+        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= JOINT_WRITES_BYTES
+
+    cdef int hand_in(self) except -1:
+        cdef GatedBatch batch = self.batches[0]
+        cdef list requests = []
+        if len(self.batches) == 1:
+            return batch.hand_in()
+        for batch in self.batches:
+            requests += batch.requests
+        try:
+            batch.log.write(batch.resp, requests, self.applied, len(self.batches))
+        except Exception as failure:
+            for batch in self.batches:
+                batch.fail(failure)
+        return 0
+
+    def applied(self, outcome):
+        """Take a reply for each command, or one error line."""
+        cdef GatedBatch batch
+        cdef Py_ssize_t at = 0
+        fault = None
+        for batch in self.batches:
+            at += len(batch.requests)
+            try:
+                batch.applied(outcome if type(outcome) is str else outcome[at - len(batch.requests) : at])
+            except Exception as failure:
+                # One connection's bug must not leave the others without replies.
+                fault = failure
+        if fault is not None:
+            raise fault
+
+
+cdef int hand_in_all(list batches) except -1:
+    """Have guards and logs hear of those that are whole, and of those that come meanwhile: a log may refuse earlier ones at once."""
+    cdef GatedBatch batch
+    cdef JointWrites joint = None
+    cdef Py_ssize_t at = 0
+    while at < len(batches) or joint is not None:
+        batch = batches[at] if at < len(batches) else None
+        if batch is not None and (batch.is_handed_in or not batch.pending.since_ns):
+            at += 1
+        elif batch is not None and (batch.log is None or not batch.pending.writes):
+            batch.hand_in()
+        elif batch is not None and (joint is None or joint.takes(batch)):
+            joint = joint or JointWrites()
+            joint.add(batch)
+        else:
+            joint.hand_in()
+            joint = None
+    return 0
+
+
+cdef int add_reply(Engine engine, entry, bytes reply, Output* out) except -1:
+    if PyBytes_AS_STRING(reply)[0] == c"-":
+        engine.core.server.count_error(entry, reply)
+    return add(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
+
+
+cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+    """Have the log take the requests from a place on, all writes or all reads; False where that is for Python, and nothing was done."""
+    cdef Core core = engine.core
+    cdef PendingBatch pending = None
+    cdef GatedBatch gated
+    cdef Request* request
+    cdef size_t begin = requests[at].begin
+    cdef int place, status = WHOLE
+    cdef bint writes
+    if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[at]):
+        return False
+    writes = core.writes[requests[at].op]
+    for place in range(at, found):
+        if not is_on_one_key(engine, &requests[place]) or core.writes[requests[place].op] != writes:
+            return False
+    log = engine.store.log
+    while at < found:
+        request = &requests[at]
+        if not is_on_one_key(engine, request) or core.writes[request.op] != writes or request.end - begin > PENDING_BATCH_BYTES:
+            break
+        arguments = engine.list_of(request)
+        if not is_admitted(engine, log, request, arguments) or (core.grows[request.op] and not has_room_in_log(engine)):
+            break
+        if pending is None:
+            core.note_ran()
+            pending = PendingBatch(engine)
+            pending.writes = writes
+            gated = GatedBatch(pending, engine.router.post)
+        gated.add(request, arguments)
+        pending.add(-1, request.op)
+        pending.end_at = request.end
+        at += 1
+        if at == found and status == WHOLE:
+            engine.reader.keep_arguments()
+            at, found = 0, engine.read_batch(base, size, requests, &status)
+    if pending is None:
+        return False
+    engine.last_op = pending.stops[pending.count - 1].op
+    engine.runs += pending.count
+    pending.begin()
+    return True
+
+
+cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
+    """Say whether a log takes a command; what it says of one plain SET holds for all of the round."""
+    cdef Post post = engine.router.post
+    cdef bint is_plain = request.op == SET and request.count == 3
+    if is_plain and post.admitting is log:
+        return True
+    if log.refuses(engine.core.entries[request.op], arguments) is not None:
+        return False
+    if is_plain:
+        post.admitting = log
+    return True
+
+
+cdef inline bint has_room_in_log(Engine engine) except -1:
+    """Say whether there is room for a write. Nothing is evicted here: entries do that."""
+    return not (engine.table.limit or engine.core.memory.bound) or engine.core.keyspace.make_room(engine.store)
+
+
+cdef inline bint answer_get(Engine engine, bytes key, Output* out) except -1:
+    """Answer a GET; False where that is for Python."""
+    cdef Record* record = engine.table.find(key)
+    return (record == NULL or not engine.table.has_expired(record)) and engine.answer_value(record, out)
+
+
+cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1:
+    """Run the reads that a log has let run; Python asks it again for those that something has come in the way of."""
+    cdef GatedBatch reads = pending.reads
+    cdef int at = 0
+    cdef bint is_unwatched = engine.store.events is None
+    call = engine.other.call_here
+    while at < pending.count and not engine.core.paused and engine.store.log is reads.log:
+        if out.size + engine.long_bytes > engine.replies_max:
+            break
+        if pending.stops[at].op == GET and is_unwatched and answer_get(engine, reads.requests[at][1], out):
+            at += 1
+            continue
+        reply = call(reads.entries[at], reads.requests[at])
+        if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
+            add_reply(engine, reads.entries[at], reply, out)
+        else:
+            for text in (reply,) if type(reply) is bytes else reply:
+                engine.add_text(text, out)
+        at += 1
+    if at < pending.count:
+        engine.runs -= pending.count - at
+        pending.count = at
+        engine.hand_over(reads.requests[at:], PENDING_BATCH_BYTES, out)
+    return 0

@@ -1,0 +1,332 @@
+# What the engines of a node share: which commands there are, what was run, and memory that each uses in turn.
+
+cdef enum:
+    BATCH_COUNT = 128
+    # So many requests before its own runs is a key's place fetched, and its record.
+    PLACE_LEAD_COUNT = 16
+    RECORD_LEAD_COUNT = 8
+    KEYS_COUNT = 64
+    HANDED_OVER_MAX_COUNT = 4096
+    SPARE_MAX_BYTES = 1 << 20
+    DURATIONS_COUNT = 20
+    IF_PREFIXED = 2
+    PREFIXES_MAX_COUNT = 8
+
+
+cdef frozenset _NOTHING = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
+
+
+cdef class Door
+cdef class PendingBatch
+cdef class GatedBatch
+cdef class Post
+cdef class Line
+cdef class Stage
+cdef class Programme
+cdef class Queue
+cdef class FanOut
+
+
+@cython.final
+cdef class Core:
+    """What the engines of a node share.
+
+    Args:
+        server: the node as commands see it.
+        keyspace: its stores.
+        memory: what their tables take together; None where nothing counts it.
+        explain: returns the reply to a command that has raised something.
+
+    Attributes:
+        memory: what the tables take together.
+        paused: whether the other engine must see every command: CLIENT PAUSE may hold some back, or somebody watches.
+        slow_ns: from how many nanoseconds on a command is slow.
+        received, sent: how many bytes went over sockets that are served here.
+        fan_out: tells the clients that listen to channels.
+    """
+
+    cdef readonly object server, keyspace
+    cdef readonly Memory memory
+    cdef public bint paused
+    # Whether Python has run a command since the door last looked.
+    cdef bint has_called
+    cdef public int64_t slow_ns
+    cdef public int64_t received, sent
+    # What stands for the table of a store that has none.
+    cdef Table nothing
+    cdef Output spare
+    cdef char* scratch
+    # By a hash of its name, which command it is.
+    cdef uint64_t[PLACES_COUNT][3] names
+    cdef int[PLACES_COUNT] ops
+    # What the table says of each; those behind `OPS_COUNT` only Python has.
+    cdef list entries, functions
+    cdef frozenset quiet
+    cdef int known
+    cdef int[KNOWN_MAX_COUNT] least, most
+    cdef bint[KNOWN_MAX_COUNT] grows, writes, has_one_key, blocks, in_scripts
+    # Of what has subcommands, which one is meant by which word; None for the others. Where the first key stands.
+    cdef list parts
+    # Which of `PART_NAMES` it is; 0 for none.
+    cdef int[KNOWN_MAX_COUNT] part
+    cdef int[KNOWN_MAX_COUNT] key_at
+    # Of what names several keys: the first, the last, and the step between them; 0 where no such rule says which they are.
+    cdef int[KNOWN_MAX_COUNT][3] keys_at
+    # What may change how the connection's commands are run; what a transaction may hold.
+    cdef bint[KNOWN_MAX_COUNT] changes_session, has_slot, on_data
+    # Of what runs scripts: 1 more than the place of what finds them.
+    cdef int[KNOWN_MAX_COUNT] runs_scripts
+    cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op
+    # What a transaction is kept in next, and how many commands were that did not run yet.
+    cdef Queue spare_queue
+    cdef int64_t queued
+    cdef readonly FanOut fan_out
+    # What others are told in the place of the command that runs, where chance had a part in it; None for the command.
+    cdef list told
+    # Runs scripts without Python; None where there are none.
+    cdef Programme programme
+    cdef object explain
+    # Where batches wait for the end of the round (`gates.pxi`); None where none ever did.
+    cdef Post post
+    # How often each took how long (`hypercache.resp.stats.histogram`), and all together; what was run since the clock was read last.
+    cdef int64_t[KNOWN_MAX_COUNT][DURATIONS_COUNT] durations
+    cdef int64_t[KNOWN_MAX_COUNT] total_ns
+    cdef int[BATCH_COUNT] ran
+    cdef int ran_count
+    cdef int64_t since_ns
+
+    def __cinit__(self, server, keyspace, Memory memory, explain):
+        self.server = server
+        self.keyspace = keyspace
+        self.explain = explain
+        self.memory = memory or Memory()
+        self.nothing = Table(0, Random(1))
+        self.fan_out = FanOut(server.channels)
+        self.entries = [None] * KNOWN_MAX_COUNT
+        self.functions = [None] * KNOWN_MAX_COUNT
+        self.parts = [None] * KNOWN_MAX_COUNT
+        self.scratch = <char*>malloc(SCRATCH_BYTES)
+        if self.scratch == NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        free(self.spare.at)
+        free(self.scratch)
+
+    def serve(self, own, commands, simple, quiet):
+        """Run commands.
+
+        Args:
+            own: HyperCache's own, by name: a plug-in may have replaced some.
+            commands: all that there are.
+            simple: the names of those that are not about keys, and answer at once like those that are.
+            quiet: those among them after which others are run as before.
+        """
+        cdef int place
+        self.quiet = quiet
+        for place in range(PLACES_COUNT):
+            self.ops[place] = -1
+        for place, name in enumerate(NAMES):
+            entry = own.get(name.decode().lower())
+            if entry is not None:
+                self.know(place, entry, entry.only_runs)
+        self.known = OPS_COUNT
+        self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = -2
+        for entry in commands:
+            # In scripts, TIME is a usual command.
+            is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in ALONE)
+            if is_usual and not any(each is entry for each in self.entries) and self.known < KNOWN_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
+                self.know(self.known, entry, True)
+                self.take_part(self.known, entry, own.get(entry.name) is entry)
+                if entry.name == "time":
+                    self.time_op = self.known
+                elif entry.name == "multi":
+                    self.multi_op = self.known
+                elif entry.name == "exec":
+                    self.exec_op = self.known
+                elif entry.name == "discard":
+                    self.discard_op = self.known
+                elif entry.name == "publish":
+                    self.publish_op = self.known
+                elif entry.name == "select":
+                    self.select_op = self.known
+                self.known += 1
+            elif entry.subcommands and self.known < KNOWN_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
+                op = self.known
+                self.know(op, entry, False)
+                self.known += 1
+                self.parts[op] = {}
+                for word, part in entry.subcommands.items():
+                    if (part.only_runs or part.name in simple) and self.known < KNOWN_MAX_COUNT:
+                        self.describe(self.known, part, True)
+                        self.take_part(self.known, part, own.get(entry.name) is entry)
+                        self.parts[op][word] = self.known
+                        self.known += 1
+
+    cdef int take_part(self, int op, entry, bint is_own) except -1:
+        """Have a command run here that has no op of its own."""
+        if is_own and entry.name in PART_NAMES:
+            self.part[op] = PART_NAMES.index(entry.name)
+        return 0
+
+    cdef int part_of(self, int op, Argument* word) except -2:
+        """Return which subcommand is meant; -1 for one that Python runs."""
+        return self.parts[op].get(PyBytes_FromStringAndSize(word.at, word.size).lower(), -1)
+
+    cdef int know(self, int op, entry, bint runs) except -1:
+        """Have a command be found by its name."""
+        cdef uint64_t[3] name
+        cdef bytes text = entry.name.encode()
+        cdef int place
+        name_of(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), name)
+        place = place_of(name)
+        while self.ops[place] >= 0:
+            place = (place + 1) % PLACES_COUNT
+        self.names[place][0], self.names[place][1], self.names[place][2] = name[0], name[1], name[2]
+        self.ops[place] = op
+        return self.describe(op, entry, runs)
+
+    cdef int describe(self, int op, entry, bint runs) except -1:
+        """Keep what the table says of a command; where nothing has to be seen to around its function, that may run."""
+        self.entries[op] = entry
+        if runs and not entry.runs_script and (entry.name == "time" or entry.name not in ALONE):
+            self.functions[op] = entry.function
+        self.changes_session[op], self.on_data[op] = entry.touches_session and entry.name not in self.quiet, entry.only_runs
+        # Of one stream that is read, the id comes last.
+        self.key_at[op] = 3 if entry.runs_script else -2 if XREAD <= op <= XREADGROUP else entry.only_key or 1
+        self.keys_at[op][0], self.keys_at[op][1], self.keys_at[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
+        self.least[op], self.most[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
+        self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
+        self.has_slot[op] = entry.only_key > 0
+        self.blocks[op] = entry.blocks is not None
+        # PFCOUNT is no write, and yet nothing for scripts that write nothing; a script that has published must not begin anew.
+        self.in_scripts[op] = "noscript" not in entry.flags and entry.name not in ("pfcount", "publish")
+        if entry.touches_session and op >= OPS_COUNT and entry.name != "time":
+            self.in_scripts[op] = False
+        if entry.runs_script:
+            self.runs_scripts[op] = 1 + ("evalsha", "eval", "fcall").index(entry.name.removesuffix("_ro"))
+        return 0
+
+    @property
+    def stage(self):
+        """Where the last script was run that Python has not begun; None for nowhere."""
+        return None if self.programme is None else self.programme.stage
+
+    def play(self, finders):
+        """Run scripts from now on: those that one of these functions finds, by its digest, its text, or as a function by its name."""
+        # Each world of Lua says so, and one may be made for the very script that is about to be played.
+        if self.programme is None:
+            self.programme = Programme(self, finders)
+
+    cpdef hand_in(self):
+        """Have guards hear of what was run, before a script begins: they tell of all changes, and it may be set aside half done."""
+        if self.post is not None and self.post.gated:
+            self.post.hand_in()
+
+    def allowed_by(self, rights):
+        """Return what rights say of each command: 1 where it may run, `IF_PREFIXED` where its keys decide, 0 where more does."""
+        cdef int op
+        if rights.mask is None:
+            mask = bytearray(KNOWN_MAX_COUNT)
+            for op, entry in enumerate(self.entries):
+                if entry is None or entry.channels:
+                    continue
+                if entry.name in rights.free:
+                    mask[op] = 1
+                elif entry.name in rights.prefixed and entry.reaches is None and (self.has_one_key[op] or MGET <= op <= TOUCH):
+                    mask[op] = IF_PREFIXED
+            rights.mask = bytes(mask)
+        return rights.mask
+
+    def settle(self):
+        """Add the counts of what was run here to those of the commands; return how many that were."""
+        cdef int op, place
+        cdef int64_t calls, total = self.queued
+        self.queued = 0
+        for op in range(self.known):
+            calls = 0
+            for place in range(DURATIONS_COUNT):
+                if self.durations[op][place]:
+                    calls += self.durations[op][place]
+                    self.entries[op].durations.counts[place] += self.durations[op][place]
+                    self.durations[op][place] = 0
+            if calls:
+                self.entries[op].calls += calls
+                self.entries[op].durations.total_ns += self.total_ns[op]
+                self.total_ns[op] = 0
+                total += calls
+        return total
+
+    cdef void note_ran(self) noexcept:
+        """Count what was run since the last call, each with the average of the time since then: a clock costs as much as a GET."""
+        cdef int64_t now = monotonic_ns()
+        cdef int64_t took
+        cdef int at, place = 0
+        if self.ran_count:
+            took = max(<int64_t>0, now - self.since_ns) // self.ran_count
+            while place < DURATIONS_COUNT - 1 and took >> 2 * place:
+                place += 1
+            for at in range(self.ran_count):
+                self.durations[self.ran[at]][place] += 1
+                self.total_ns[self.ran[at]] += took
+            self.ran_count = 0
+        self.since_ns = now
+
+    cdef void note_one(self, int op, int64_t took) noexcept:
+        """Count a command by itself."""
+        cdef int place = 0
+        while place < DURATIONS_COUNT - 1 and took >> 2 * place:
+            place += 1
+        self.durations[op][place] += 1
+        self.total_ns[op] += took
+
+    cdef inline int op_of(self, Argument* name) noexcept:
+        cdef uint64_t[3] wanted
+        cdef int place
+        if name.size > NAME_MAX_BYTES:
+            return -1
+        name_of(name.at, name.size, wanted)
+        place = place_of(wanted)
+        while self.ops[place] >= 0:
+            if self.names[place][0] == wanted[0] and self.names[place][1] == wanted[1] and self.names[place][2] == wanted[2]:
+                return self.ops[place]
+            place = (place + 1) % PLACES_COUNT
+        return -1
+
+    cdef Output take_output(self):
+        """Return where replies are gathered: memory that is used again, unless somebody gathers some already."""
+        cdef Output out = self.spare
+        self.spare.at = NULL
+        self.spare.size = self.spare.room = 0
+        return out
+
+    cdef void give_back(self, Output* out) noexcept:
+        if self.spare.at == NULL and out.room <= SPARE_MAX_BYTES:
+            self.spare = out[0]
+            self.spare.size = 0
+        else:
+            free(out.at)
+
+
+cdef inline void name_of(const char* text, size_t size, uint64_t* name) noexcept nogil:
+    """Return a name in capitals and its length, as numbers. Nothing but a letter becomes a capital letter."""
+    cdef const uint8_t* at = <const uint8_t*>text
+    name[1] = name[2] = 0
+    if size >= 8:
+        # What was read already is read again, rather than what lies behind the end.
+        name[0] = hc_read64(at)
+        name[1] = hc_read64(at + size - 8)
+        if size > 16:
+            name[2] = hc_read64(at + 8) & 0xDFDFDFDFDFDFDFDFULL
+    elif size >= 4:
+        name[0] = hc_read32(at) | hc_read32(at + size - 4) << 32
+    else:
+        name[0] = 0 if not size else <uint64_t>at[0] | <uint64_t>at[size >> 1] << 8 | <uint64_t>at[size - 1] << 16
+    name[0] &= 0xDFDFDFDFDFDFDFDFULL
+    name[1] &= 0xDFDFDFDFDFDFDFDFULL
+    # One bit of each letter is free.
+    name[2] |= SIZES[size]
+
+
+cdef inline int place_of(uint64_t* name) noexcept nogil:
+    return <int>(((name[0] ^ name[2]) * 0x9E3779B97F4A7C15ULL ^ name[1] * 0xC2B2AE3D27D4EB4FULL) >> 54)

@@ -1,0 +1,135 @@
+# Records that a member tells of, and the answers to that, taken off a link; `hypercache.replication.stream.handler` and
+# `hypercache.changes.apply` have the same in Python, and do what is rare.
+
+from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
+
+cdef enum:
+    SET_OPERATION = 1
+    RECORDS_OPERATION = 6
+    # Operation, lengths of the store's name, of key and value, time to live.
+    REPLICATE_HEAD_BYTES = 18
+
+cdef double UNANSWERED_SECONDS = ANSWERS_DELAY_SECONDS
+cdef size_t UNANSWERED_COUNT = JOINT_ANSWERS_COUNT
+
+
+@cython.final
+cdef class Target:
+    """The store that a link's records go to, and on what terms (`hypercache.changes.apply.Applier.open_run`)."""
+
+    cdef bytes name
+    cdef object keyspace, store, has_room
+    cdef Table table
+    cdef int64_t skew_ms
+
+    cdef bint takes(self, const uint8_t* name, size_t size, int64_t now_ms) except -1:
+        """Say whether the terms of the last message hold for another one: the store is the same, and has no bound."""
+        cdef Table table = self.table
+        if not is_named(self.name, name, size) or not table.direct or table.limit or table.memory is None or table.memory.bound:
+            return False
+        if self.has_room is not None or self.keyspace.aside or self.keyspace.stores.get(self.store.name) is not self.store:
+            return False
+        if table.now != now_ms:
+            self.keyspace.advance(now_ms)
+        return True
+
+
+cdef Target target_for(PeerLine line, const uint8_t* head):
+    """Return where the records of a message go; None where that is for Python."""
+    cdef Target target = line.target
+    if target is not None and target.takes(head + REPLICATE_HEAD_BYTES, head[1], line.now_ms):
+        return target
+    line.target = None
+    handler, name = line.handler_for(REPLICATE_DATA), PyBytes_FromStringAndSize(<const char*>head + REPLICATE_HEAD_BYTES, head[1])
+    found = handler.store_for(line.peer, name, hc_u32(head + 6), line.now_ms) if hasattr(handler, "store_for") else None
+    if found is None or type(found[0].table) is not Table:
+        return None
+    target = line.target = Target()
+    target.store, latest_ms, target.has_room = found
+    target.name, target.keyspace, target.table, target.skew_ms = name, handler.keyspace, target.store.table, latest_ms - line.now_ms
+    return target
+
+
+cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
+    """Put records into their store. Where some are for Python, so is the message: it finds the others taken."""
+    cdef const uint8_t* at = frame.body
+    cdef const uint8_t* told
+    cdef Target target
+    if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or at[0] != RECORDS_OPERATION or hc_u32(at + 2):
+        return False
+    told = at + REPLICATE_HEAD_BYTES + at[1]
+    # One that tells of nothing asks for answers.
+    if hc_u32(at + 6) <= RUN_HEAD_BYTES or frame.size != <size_t>(told - at) + hc_u32(at + 6):
+        return False
+    target = target_for(line, at)
+    if target is None or take_run(target.store, told, at + frame.size, line.now_ms + target.skew_ms, target.has_room) >= 0:
+        return False
+    answer_jointly(line, frame.exchange)
+    line.note_change(target.table)
+    return True
+
+
+cdef int answer_jointly(PeerLine line, uint32_t number) except -1:
+    """Have a request answered whose records were taken (`hypercache.replication.stream.batched_acks`)."""
+    if not line.unanswered.size:
+        line.unanswered_since = line.now
+    hc_put32(<uint8_t*>room_in(&line.unanswered, 4), number)
+    line.unanswered.size += 4
+    if line.now >= line.unanswered_since + UNANSWERED_SECONDS or line.unanswered.size >= 4 * UNANSWERED_COUNT:
+        line.add_taken()
+    elif not line.is_watched:
+        line.handler_for(REPLICATE_DATA).watch(line)
+    return 0
+
+
+cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
+    """Take a SET of a base peer that is no member: it is a write of this node."""
+    cdef const uint8_t* at = frame.body
+    cdef Argument name, key, value
+    cdef uint64_t life
+    if frame.size < REPLICATE_HEAD_BYTES or at[0] != SET_OPERATION:
+        return False
+    name = Argument(<const char*>at + REPLICATE_HEAD_BYTES, at[1])
+    if frame.size != REPLICATE_HEAD_BYTES + name.size + <size_t>hc_u32(at + 2) + hc_u32(at + 6) or hc_u32(at + 6) > LONG_VALUE_BYTES:
+        return False
+    key = Argument(name.at + name.size, hc_u32(at + 2))
+    value = Argument(key.at + key.size, hc_u32(at + 6))
+    if line.table is None:
+        handler = line.handler_for(REPLICATE_DATA)
+        line.store = text_of(&name)
+        store = handler.store_of_stranger(line.peer, line.store, line.now_ms) if hasattr(handler, "store_of_stranger") else None
+        if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
+            return False
+        line.table = store.table
+    elif not is_named(line.store, <const uint8_t*>name.at, name.size):
+        return False
+    life = hc_u64(at + 10)
+    line.table.set(
+        &key,
+        &value,
+        line.now_ms + <int64_t>((life - 1) // NS_PER_MS) + 1 if life else 0,
+        slot_of(key.at, key.size),
+        hash_of(key.at, key.size),
+        0,
+    )
+    line.out.size = line.whole
+    add(&line.out, PyBytes_AS_STRING(line.success_frame), PyBytes_GET_SIZE(line.success_frame))
+    line.whole = line.out.size
+    return True
+
+
+cdef bint take_records_taken(PeerLine line, Frame* frame) except -1:
+    """Give all who have told of these records the answer that they were taken."""
+    cdef size_t at
+    cdef uint32_t number
+    if frame.flags or frame.size % 4:
+        return False
+    for at in range(0, frame.size, 4):
+        number = hc_u32(frame.body + at)
+        sink = line.sink_of(number, REPLICATE_RESPONSE, line.now)
+        if sink is None:
+            line.exchanges.now = line.now
+            line.exchanges.answer(number, line.success)
+        elif type(sink) is not Listener or not (<Listener>sink).acknowledge(number):
+            line.tell(sink, number, line.success)
+    return True

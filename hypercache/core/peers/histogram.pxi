@@ -1,0 +1,45 @@
+# Durations by their buckets; `hypercache.net.histogram` has the same in Python.
+
+from libc.math cimport ldexp
+
+from hypercache.limits import LATENCY_BOUNDS_SECONDS
+
+cdef enum:
+    BOUNDS_COUNT = 91
+
+cdef double[BOUNDS_COUNT] BOUNDS = LATENCY_BOUNDS_SECONDS
+
+
+cdef class Durations:
+    """What is kept of durations, in seconds."""
+
+    cdef readonly double average_seconds, slowest_seconds, total_seconds
+    cdef int64_t[BOUNDS_COUNT + 1] buckets
+
+    @property
+    def counts(self):
+        """How many were as long as each bound, and longer than the one before; at last those beyond all."""
+        return self.buckets
+
+    def record(self, double seconds, int64_t count=1):
+        """Record ``count`` durations of as many seconds each."""
+        self.note(seconds, count)
+
+    @cython.final
+    cdef void note(self, double seconds, int64_t count) noexcept:
+        cdef int low = 0, high = BOUNDS_COUNT, middle
+        seconds = max(seconds, 0.0)
+        while low < high:
+            middle = (low + high) // 2
+            if BOUNDS[middle] < seconds:
+                low = middle + 1
+            else:
+                high = middle
+        self.buckets[low] += count
+        self.total_seconds += seconds * count
+        self.slowest_seconds = max(self.slowest_seconds, seconds)
+        if count == 1:
+            self.average_seconds = (self.average_seconds + seconds) / 2
+        else:
+            # Of 2,000 halvings nothing is left.
+            self.average_seconds = seconds + ldexp(self.average_seconds - seconds, -<int>min(count, <int64_t>2000))

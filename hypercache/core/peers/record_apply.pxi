@@ -1,0 +1,157 @@
+# What members tell of their records, put into the table; `hypercache.changes.apply` has the same in Python, and does what is
+# rare.
+
+cdef enum:
+    # So many records are looked for at once: each look waits for memory, and together they wait as long as one.
+    SOUGHT_COUNT = 32
+
+cdef struct Sought:
+    const uint8_t* at  # the record as it came
+    uint32_t slot
+    uint64_t hashed
+
+
+def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
+    """Take the records of a SlotRecords.
+
+    Args:
+        store: where they belong.
+        data: the message's payload.
+        latest_ms: no stamp may be later, Unix milliseconds.
+        has_room: asked for each record, ``has_room(store)``; None where there is enough for all.
+        only_later: whether one that is not later than what is held is for Python.
+
+    Returns:
+        How many were seen to; the first of the others is for Python. -1 where there is no other.
+    """
+    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(data)
+    return take_run(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
+
+
+cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
+    """Do so with a payload that lies elsewhere."""
+    cdef uint32_t count, place
+    cdef size_t key_bytes, value_bytes
+    cdef uint64_t clock
+    cdef Sought[SOUGHT_COUNT] sought
+    cdef Sought* each
+    cdef Filling filling
+    cdef Table table
+    cdef int taken, operation
+    if type(store.table) is not Table or not are_whole(at, end):
+        return 0
+    count = hc_u32(at + 1)
+    at += RUN_HEAD_BYTES + at[0]
+    filling = Filling(store)
+    table = filling.table
+    for place in range(count):
+        if place % SOUGHT_COUNT == 0:
+            at = seek_records(table, at, sought, min(count - place, <uint32_t>SOUGHT_COUNT))
+        each = &sought[place % SOUGHT_COUNT]
+        key_bytes, value_bytes = hc_u32(each.at), hc_u32(each.at + 4)
+        clock = hc_u64(each.at + 9)
+        if each.at[8] == RECORD_KIND:
+            operation = SET_RECORD
+        elif each.at[8] == TYPED_KIND:
+            operation = SET_TYPED_RECORD
+            clock &= ~TYPED_CLOCK
+        elif each.at[8] == TOMBSTONE_KIND:
+            operation = DELETE_RECORD
+        else:
+            return place
+        if <int64_t>(clock >> 16) > latest_ms:
+            return place
+        if operation != DELETE_RECORD and has_room is not None and not has_room(store):
+            return place
+        taken = filling.take_at(
+            operation,
+            <const char*>each.at + ENTRY_HEAD_BYTES,
+            key_bytes,
+            value_bytes,
+            <int64_t>hc_u64(each.at + 25),
+            clock,
+            hc_u64(each.at + 17),
+            each.slot,
+            each.hashed,
+        )
+        if not taken or (only_later and taken != TAKEN):
+            return place
+        if taken == TAKEN and (table.received is not None or table.dirty):
+            key = PyBytes_FromStringAndSize(<const char*>each.at + ENTRY_HEAD_BYTES, key_bytes)
+            if table.received is not None:
+                table.received[key] = 0
+            if table.dirty and table.dirty.get(key):
+                # A change of its deadline was to be told, that was made before this came: now the whole is.
+                table.dirty[key] = 0
+    return -1
+
+
+def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
+    """Run the SETs without options from a place on, as `hypercache.store.Store.put` does; return where the first other command is."""
+    cdef Sought[SOUGHT_COUNT] sought
+    cdef Argument[SOUGHT_COUNT] keys, values
+    cdef int count = SOUGHT_COUNT, place
+    while count == SOUGHT_COUNT:
+        count = 0
+        while count < SOUGHT_COUNT and at + count < len(requests) and is_plain_set(requests[at + count], &keys[count], &values[count]):
+            sought[count].slot, sought[count].hashed = slot_of(keys[count].at, keys[count].size), hash_of(keys[count].at, keys[count].size)
+            fetch_slot(&table.root, sought[count].slot)
+            count += 1
+        for place in range(count):
+            fetch_place(&table.root, sought[place].slot, sought[place].hashed)
+        for place in range(count):
+            fetch_record(&table.root, sought[place].slot, sought[place].hashed)
+        for place in range(count):
+            table.set(&keys[place], &values[place], 0, sought[place].slot, sought[place].hashed, 0)
+        at += count
+    return at
+
+
+cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
+    """Say whether a command is a SET of a value that is not long, and where its key and value lie."""
+    cdef bytes name, key_text, value_text
+    if request is None or len(request) != 3:
+        return False
+    name, key_text, value_text = request
+    if (name != b"SET" and name != b"set") or len(key_text) > LONG_VALUE_BYTES or len(value_text) > LONG_VALUE_BYTES:
+        return False
+    key[0] = Argument(PyBytes_AS_STRING(key_text), PyBytes_GET_SIZE(key_text))
+    value[0] = Argument(PyBytes_AS_STRING(value_text), PyBytes_GET_SIZE(value_text))
+    return True
+
+
+cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought, uint32_t count) noexcept:
+    """Have the places of the next records fetched; return where those behind them begin."""
+    cdef uint32_t place
+    cdef size_t size
+    for place in range(count):
+        size = hc_u32(at)
+        sought[place].at = at
+        sought[place].slot = slot_of(<const char*>at + ENTRY_HEAD_BYTES, size)
+        sought[place].hashed = hash_of(<const char*>at + ENTRY_HEAD_BYTES, size)
+        at += ENTRY_HEAD_BYTES + size + hc_u32(at + 4)
+        fetch_slot(&table.root, sought[place].slot)
+    for place in range(count):
+        fetch_place(&table.root, sought[place].slot, sought[place].hashed)
+    for place in range(count):
+        fetch_record(&table.root, sought[place].slot, sought[place].hashed)
+    return at
+
+
+cdef bint are_whole(const uint8_t* at, const uint8_t* end) noexcept nogil:
+    """Say whether a message has all that it announces."""
+    cdef uint32_t left
+    cdef size_t size
+    if end - at < RUN_HEAD_BYTES or end - at < RUN_HEAD_BYTES + at[0]:
+        return False
+    left = hc_u32(at + 1)
+    at += RUN_HEAD_BYTES + at[0]
+    while left:
+        if end - at < ENTRY_HEAD_BYTES:
+            return False
+        size = <size_t>hc_u32(at) + hc_u32(at + 4)
+        if hc_u32(at) > KEY_MAX_BYTES or <size_t>(end - at) - ENTRY_HEAD_BYTES < size:
+            return False
+        at += ENTRY_HEAD_BYTES + size
+        left -= 1
+    return True

@@ -1,0 +1,167 @@
+# Records as members are told of them, many in one message: a SlotRecords of QuorumRecords (`hypercache.changes.record_batches` has the
+# same in Python).
+
+cdef enum:
+    # Lengths of key and value, kind, stamp, deadline.
+    ENTRY_HEAD_BYTES = 33
+    # Length of the store's name, count.
+    RUN_HEAD_BYTES = 5
+    RECORD_KIND = 0
+    TOMBSTONE_KIND = 1
+    EVICTED_KIND = 3
+    TYPED_KIND = 5
+
+cdef uint64_t TYPED_CLOCK = <uint64_t>1 << 63
+
+
+cdef inline int add_told(Output* out, Record* record, uint64_t own) except -1:
+    """Add what tells of a record that is set and short."""
+    cdef size_t key_bytes = key_size(record), value_bytes = value_size(record)
+    cdef bint typed = record.value_size & PACKED != 0
+    cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
+    hc_put32(at, <uint32_t>key_bytes)
+    hc_put32(at + 4, <uint32_t>value_bytes)
+    at[8] = TYPED_KIND if typed else RECORD_KIND
+    hc_put64(at + 9, record.clock | (TYPED_CLOCK if typed else 0))
+    hc_put64(at + 17, origin_of(record, own))
+    hc_put64(at + 25, <uint64_t>deadline_of(record))
+    # Key and value lie beside each other.
+    memcpy(at + ENTRY_HEAD_BYTES, key_at(record), key_bytes + value_bytes)
+    out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
+    return 0
+
+
+cdef int begin_told(Output* out, bytes store) except -1:
+    """Leave room for what stands before the records, and write the store's name there."""
+    cdef size_t size = PyBytes_GET_SIZE(store)
+    if size > 255:
+        raise OverflowError("the name of a store is too long")
+    room_in(out, RUN_HEAD_BYTES + size)
+    out.at[0] = <char>size
+    memcpy(out.at + RUN_HEAD_BYTES, PyBytes_AS_STRING(store), size)
+    out.size = RUN_HEAD_BYTES + size
+    return 0
+
+
+cdef int add_deleted(Output* out, bytes key, stamp, bint evicted) except -1:
+    """Add what tells of a key that is gone."""
+    cdef size_t key_bytes = PyBytes_GET_SIZE(key)
+    cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes)
+    hc_put32(at, <uint32_t>key_bytes)
+    hc_put32(at + 4, 0)
+    at[8] = EVICTED_KIND if evicted else TOMBSTONE_KIND
+    hc_put64(at + 9, stamp >> 64)
+    hc_put64(at + 17, stamp & 0xFFFFFFFFFFFFFFFF)
+    hc_put64(at + 25, 0)
+    memcpy(at + ENTRY_HEAD_BYTES, PyBytes_AS_STRING(key), key_bytes)
+    out.size += ENTRY_HEAD_BYTES + key_bytes
+    return 0
+
+
+cdef struct Run:
+    # A message as it is made. What is gone stands first: it makes room where there is none.
+    Output head, gone, records
+    uint32_t count
+    Py_ssize_t most  # at so many bytes it is enough
+
+
+cdef int begin_run(Run* run, str name, Py_ssize_t most) except -1:
+    memset(run, 0, sizeof(Run))
+    run.most = most
+    return begin_told(&run.head, name.encode())
+
+
+cdef inline bint is_run_full(Run* run) noexcept:
+    return <Py_ssize_t>(run.head.size + run.gone.size + run.records.size) >= run.most
+
+
+cdef bytes whole_run(Run* run):
+    cdef bytes told = PyBytes_FromStringAndSize(NULL, run.head.size + run.gone.size + run.records.size)
+    cdef char* at = PyBytes_AS_STRING(told)
+    hc_put32(<uint8_t*>run.head.at + 1, run.count)
+    memcpy(at, run.head.at, run.head.size)
+    if run.gone.size:
+        memcpy(at + run.head.size, run.gone.at, run.gone.size)
+    if run.records.size:
+        memcpy(at + run.head.size + run.gone.size, run.records.at, run.records.size)
+    return told
+
+
+cdef void end_run(Run* run) noexcept:
+    free(run.head.at)
+    free(run.gone.at)
+    free(run.records.at)
+
+
+cdef bint tell_one(Run* run, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
+    """Add what there is to be said of a key; False where it must be told by itself."""
+    cdef Record* record = table.find(key)
+    if record != NULL and table.has_expired(record):
+        # Whether it is gone by that is for the store to say.
+        record = NULL if store.record(key) is None else table.find(key)
+    if record == NULL:
+        stamp, evicted = deletion_of(store, key, change)
+        if stamp:
+            add_deleted(&run.gone, key, stamp, evicted)
+            run.count += 1
+        return True
+    if record.value_size == OBJECT or value_size(record) >= longest:
+        return False
+    add_told(&run.records, record, table.own)
+    run.count += 1
+    return True
+
+
+def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
+    """Write what one message tells of the next keys, whose whole records are wanted (`hypercache.changes.record_batches.tell_keys`)."""
+    cdef Run run
+    cdef Table table = store.table
+    cdef bytes key
+    cdef list alone = [], told = []
+    cdef Py_ssize_t first = at
+    try:
+        begin_run(&run, store.name, most)
+        while at < len(keys) and not is_run_full(&run):
+            key = keys[at]
+            at += 1
+            if not tell_one(&run, store, table, key, change, longest, deletion_of):
+                alone.append(key)
+        if run.count:
+            told = keys[first:at]
+            if alone:
+                left = set(alone)
+                told = [each for each in told if each not in left]
+        return whole_run(&run), told, alone, at
+    finally:
+        end_run(&run)
+
+
+def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
+    """Write what one message tells of the next keys (`hypercache.changes.record_batches.tell_records`)."""
+    cdef Run run
+    cdef Table table = store.table
+    cdef str name = store.name
+    cdef bytes key
+    cdef list told = [], alone = []
+    cdef object change, last = None
+    cdef bint whole = False
+    try:
+        begin_run(&run, name, most)
+        while at < len(keys) and not is_run_full(&run):
+            each = keys[at]
+            at += 1
+            key, change = each
+            if change is not last:
+                last = change
+                whole = not change.follows
+            if (
+                whole
+                and not (acknowledged and (name, key) in acknowledged)
+                and tell_one(&run, store, table, key, change, longest, deletion_of)
+            ):
+                told.append(each)
+            else:
+                alone.append(each)
+        return whole_run(&run), told if run.count else [], alone, at
+    finally:
+        end_run(&run)

@@ -1,0 +1,265 @@
+# Which records go when memory is full; `hypercache.store.maintenance` has the same in Python.
+
+cdef enum:
+    SAMPLED_MAX_COUNT = 64
+    EVICTED_SHARE_BITS = 10  # one sample gives up at most one record in 1,024, and one more
+    EVICTED_MAX_COUNT = 7    # the allocator has so many pieces of a length at hand: more cost it a search each, and those that follow, too
+    # Policies, as `hypercache.store.eviction.code_of` numbers them.
+    LRU = 1
+    LFU = 2
+    RANDOM = 3
+    TTL_FIRST = 4
+    VOLATILE = 8
+
+
+cdef struct Victim:
+    # A record that may be evicted.
+    uint64_t entry  # what its leaf has of it
+    uint64_t score  # the higher, the sooner it should go
+    uint32_t slot
+
+
+cdef int evict(Table table) except -1:
+    """Remove the records of a sample that should go by the policy; return how many: 0 where none may.
+
+    A large table gives up some records by one sample, of as many each as is set; not where other nodes must hear of them, which
+    costs more than a sample.
+    """
+    cdef Victim found[SAMPLED_MAX_COUNT]
+    cdef Victim worst[SAMPLED_MAX_COUNT]
+    cdef Victim* each
+    cdef int samples = min(max(table.samples, 1), SAMPLED_MAX_COUNT)
+    cdef int wanted = <int>min(<uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS))
+    cdef int at, place, count, chosen = 0
+    if table.dirty is not None and not table.alone:
+        wanted = 1
+    count = weigh_next(table, found, samples * wanted)
+    # By itself: with no branch that depends on a record, the processor waits for all of them at once.
+    for at in range(count):
+        found[at].score = score_of(table, record_in(found[at].entry))
+    for at in range(count):
+        each = &found[at]
+        if chosen < wanted:
+            chosen += 1
+        elif each.score <= worst[chosen - 1].score:
+            continue
+        place = chosen - 1
+        while place and worst[place - 1].score < each.score:
+            worst[place] = worst[place - 1]
+            place -= 1
+        worst[place] = each[0]
+    for at in range(chosen):
+        remove_found(table, &worst[at])
+    fetch_next_sample(table, count)
+    return chosen
+
+
+cdef void fetch_next_sample(Table table, int count) noexcept:
+    """Have about so many records be fetched from where the last sample ended, as far as they lie in small slots of one group."""
+    cdef Node* group
+    cdef Node* leaf
+    cdef uint64_t* entries
+    cdef uint32_t at
+    cdef int which
+    if table.hand.length != SLOT_DEPTH or table.root.at == NULL or table.policy & VOLATILE:
+        return
+    group = below(&table.root, table.hand.digits[0])
+    if group.at == NULL:
+        return
+    for which in range(table.hand.digits[1], fanout(1)):
+        leaf = below(group, which)
+        if count <= 0 or leaf.size > SAMPLED_MAX_COUNT // 2:
+            return
+        entries = <uint64_t*>leaf.at
+        for at in range(leaf.size):
+            # Without a branch, as in `weigh_next`: for a free place the leaf is fetched again.
+            fetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
+        count -= leaf.count
+        if which + 2 * AHEAD_COUNT < fanout(1):
+            fetch((leaf + 2 * AHEAD_COUNT).at)
+
+
+cdef int weigh_next(Table table, Victim* found, int count) except -1:
+    """Find so many of the records that may go, from where the last call ended; return how many there are.
+
+    Which keys share a slot, and where they lie in it, is chance already: so this is a sample, it finds each record once before any
+    again, and what comes next can be fetched.
+    """
+    cdef Node* leaf
+    cdef uint64_t* entries
+    cdef uint32_t at, slot
+    cdef int have = 0
+    cdef bint around = False, expiring = table.policy & VOLATILE != 0
+    cdef object owned = table.owned
+    if table.old:
+        sift_some(table, SIFTED_COUNT)
+    while have < count:
+        leaf = seek(&table.root, 0, &table.hand, table.hand.length, expiring)
+        if leaf == NULL:
+            if around:
+                break
+            around = True
+            table.hand.length = 0
+            table.hand_place = 0
+            continue
+        if table.hand.digits[table.hand.length - 1] + AHEAD_COUNT < fanout(table.hand.length - 1):
+            fetch((leaf + AHEAD_COUNT).at)
+        slot = table.hand.digits[0] << 7 | table.hand.digits[1]
+        entries = <uint64_t*>leaf.at
+        at = table.hand_place if owned is None or owned[slot] else leaf.size
+        while at < leaf.size and have < count and not (expiring or around):
+            # Without a branch: which places are taken is chance, and each wrong guess costs as much as ten places.
+            found[have].entry, found[have].slot = entries[at], slot
+            have += entries[at] != 0
+            at += 1
+        while at < leaf.size and have < count:
+            if entries[at] and (not expiring or record_in(entries[at]).key_size & EXPIRES):
+                if around and have and entries[at] == found[0].entry:
+                    return have
+                found[have].entry, found[have].slot = entries[at], slot
+                have += 1
+            at += 1
+        table.hand_place = at
+        if at >= leaf.size:
+            table.hand_place = 0
+            if not step_over(&table.hand):
+                if around:
+                    break
+                around = True
+    return have
+
+
+cdef inline uint64_t score_of(Table table, Record* record) noexcept:
+    """Return a number that is the higher, the sooner a record should go."""
+    cdef int policy = table.policy & ~VOLATILE
+    if table.has_expired(record):
+        return 0xFFFFFFFFFFFFFFFFULL
+    if policy == LRU:
+        return table.idle(record)
+    if policy == LFU:
+        return <uint64_t>(USES_MAX - table.uses(record)) << 32 | table.idle(record)
+    if policy == TTL_FIRST:
+        return <uint64_t>(NEVER - deadline_of(record))
+    return table.chance()
+
+
+cdef int remove_found(Table table, Victim* found) except -1:
+    """Remove a record that has expired, or is evicted, and note that where others must hear of it."""
+    cdef Record* record = record_in(found.entry)
+    cdef bint expired = table.has_expired(record)
+    cdef Py_ssize_t before
+    table.expired += expired
+    table.evicted += not expired
+    if expired and table.lapsed is not None:
+        table.lapsed[key_of(record)] = 0
+    if table.dirty is None:
+        return take_found(table, found)
+    key = key_of(record)
+    stamp = stamp_from(record.clock, origin_of(record, table.own)) if expired else table.next_stamp()
+    take_found(table, found)
+    if not expired:
+        table.dirty[key] = 0
+    if not table.alone:
+        before = table.deleted.used_bytes
+        table.deleted.bury(found.slot, key, stamp)
+        if table.memory is not None:
+            table.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
+    return 0
+
+
+cdef int take_found(Table table, Victim* found) except -1:
+    """Take out a record without a look for its key."""
+    cdef Path path
+    cdef Node* group = below(&table.root, found.slot >> 7)
+    cdef Node* leaf = below(group, found.slot & 127)
+    cdef Record* record = record_in(found.entry)
+    cdef uint32_t at
+    if leaf.size == FORK or table.reader != NULL:
+        table.remove(key_at(record), key_size(record), found.slot, hash_of(key_at(record), key_size(record)))
+        return 0
+    path.nodes[0], path.nodes[1], path.nodes[2] = &table.root, group, leaf
+    path.last = SLOT_DEPTH
+    at = home_of(found.entry, leaf.size)
+    while (<uint64_t*>leaf.at)[at] != found.entry:
+        at += 1
+        if at == leaf.size:
+            at = 0
+    table.take_out(&path, at, False)
+    return 0
+
+
+cdef int draw(Table table, Record** found, int count, bint expiring, owned) except -1:
+    """Find records by chance; return how many there are."""
+    cdef Position position
+    cdef Node* leaf
+    cdef Node* node
+    cdef uint64_t left
+    cdef int have = 0, tries = 0, first, which, depth
+    cdef bint around = False
+    if table.old:
+        sift_some(table, SIFTED_COUNT)
+    while True:
+        left = table.root.expiring if expiring else table.root.count
+        if not left or count <= 0:
+            return 0
+        left = table.chance() % left
+        node = &table.root
+        depth = 0
+        while depth < SLOT_DEPTH or node.size == FORK:
+            for which in range(fanout(depth)):
+                leaf = below(node, which)
+                if left < (leaf.expiring if expiring else leaf.count):
+                    break
+                left -= leaf.expiring if expiring else leaf.count
+            position.digits[depth] = which
+            node = leaf
+            depth += 1
+        position.length = depth
+        tries += 1
+        if owned is None or owned[position.digits[0] << 7 | position.digits[1]] or tries == 8:
+            break
+    first = position.digits[0] << 7 | position.digits[1]
+    leaf = node
+    while True:
+        which = position.digits[0] << 7 | position.digits[1]
+        if around and which > first:
+            return have
+        if position.digits[position.length - 1] + AHEAD_COUNT < fanout(position.length - 1):
+            fetch((leaf + AHEAD_COUNT).at)
+        if owned is None or owned[which]:
+            have = pick(table, leaf, found, have, count, expiring, around)
+            if have >= count:
+                return have
+        leaf = seek(&table.root, 0, &position, position.length, False) if step_over(&position) else NULL
+        if leaf == NULL:
+            if around:
+                return have
+            around = True
+            position.length = 0
+            leaf = seek(&table.root, 0, &position, 0, False)
+
+
+cdef int pick(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
+    """Take records of a leaf from anywhere on, until there are enough."""
+    cdef uint64_t* entries = <uint64_t*>leaf.at
+    cdef uint32_t at = <uint32_t>(table.chance() % leaf.size), step
+    # A leaf is come by twice where a draw goes once around.
+    cdef int before = have if around else 0, known
+    cdef Record* record
+    for step in range(leaf.size):
+        if entries[at]:
+            record = record_in(entries[at])
+            if not expiring or record.key_size & EXPIRES:
+                for known in range(before):
+                    if found[known] == record:
+                        break
+                else:
+                    fetch(record)
+                    found[have] = record
+                    have += 1
+                    if have == count:
+                        return have
+        at += 1
+        if at == leaf.size:
+            at = 0
+    return have

@@ -1,0 +1,418 @@
+# Records as files have them: ReplicateData in version 0x02 with its number and its stamp, a LogBatch behind each batch.
+#
+# `hypercache.persistence` has the same in Python, which is the specification. Here is what nearly every record is: a string that is
+# set, a key that is deleted. Whatever else stands in a file, and whatever is wrong with it, is left in its place to Python, which
+# says so.
+
+from cpython.memoryview cimport PyMemoryView_FromMemory
+from cpython.buffer cimport PyBUF_READ
+
+from hypercache.limits import PERSIST_PART_BYTES
+from hypercache.core.checksum import crc32_of_long
+
+cdef extern from *:
+    """
+    /* CRC-32 (IEEE) eight bytes at a time, as above. */
+    static uint32_t hc_crc32_tables[8][256];
+
+    static void hc_crc32_make(void) {
+        for (uint32_t n = 0; n < 256; n++) {
+            uint32_t crc = n;
+            for (int bit = 0; bit < 8; bit++) crc = crc & 1 ? crc >> 1 ^ 0xEDB88320 : crc >> 1;
+            hc_crc32_tables[0][n] = crc;
+        }
+        for (int k = 1; k < 8; k++)
+            for (int n = 0; n < 256; n++) {
+                uint32_t crc = hc_crc32_tables[k - 1][n];
+                hc_crc32_tables[k][n] = crc >> 8 ^ hc_crc32_tables[0][crc & 255];
+            }
+    }
+
+    static inline uint32_t hc_crc32(const uint8_t *p, size_t n) {
+        uint32_t (*t)[256] = hc_crc32_tables;
+        uint32_t crc = 0xFFFFFFFF;
+        for (; n >= 8; p += 8, n -= 8) {
+            uint64_t v = hc_read64(p) ^ crc;
+            crc = t[7][v & 255] ^ t[6][v >> 8 & 255] ^ t[5][v >> 16 & 255] ^ t[4][v >> 24 & 255]
+                ^ t[3][v >> 32 & 255] ^ t[2][v >> 40 & 255] ^ t[1][v >> 48 & 255] ^ t[0][v >> 56];
+        }
+        for (; n; p++, n--) crc = crc >> 8 ^ t[0][(crc ^ *p) & 255];
+        return ~crc;
+    }
+
+    /* What `hypercache.core.checksum` says of the vector registers. */
+    static inline void hc_clear_vectors(void) {
+    #ifdef __x86_64__
+        if (__builtin_cpu_supports("avx")) __asm__ volatile("vzeroupper");
+    #endif
+    }
+
+    static inline uint32_t hc_u32(const uint8_t *p) { uint32_t v; memcpy(&v, p, 4); return __builtin_bswap32(v); }
+    static inline uint64_t hc_u64(const uint8_t *p) { return __builtin_bswap64(hc_read64(p)); }
+    static inline void hc_put32(uint8_t *p, uint32_t v) { v = __builtin_bswap32(v); memcpy(p, &v, 4); }
+    static inline void hc_put64(uint8_t *p, uint64_t v) { v = __builtin_bswap64(v); memcpy(p, &v, 8); }
+    """
+    void hc_crc32_make() nogil
+    void hc_clear_vectors() nogil
+    uint32_t hc_crc32(const uint8_t* data, size_t size) nogil
+    uint32_t hc_u32(const uint8_t* at) nogil
+    uint64_t hc_u64(const uint8_t* at) nogil
+    void hc_put32(uint8_t* at, uint32_t number) nogil
+    void hc_put64(uint8_t* at, uint64_t number) nogil
+
+hc_crc32_make()
+
+cdef enum:
+    MAGIC = 0x48435241
+    FRAME_HEAD_BYTES = 14
+    # Version and type.
+    RECORD_FRAME = 0x0220
+    BATCH_END_FRAME = 0x0163
+    NUMBERED = 0x01
+    NUMBERED_STAMPED = 0x09
+    NUMBERED_BYTES = 5
+    RECORD_HEAD_BYTES = 39
+    SET_RECORD = 1
+    SET_TYPED_RECORD = 7
+    DELETE_RECORD = 2
+    NS_PER_MS = 1000000
+    # From here up the time of a call into Python is well spent.
+    LONG_FRAME_BYTES = 2048
+    # What `Filling.take` has done, where it was not for others.
+    TAKEN = 1
+    NOT_LATER = 2
+
+cdef size_t LONGEST_WHOLE = PERSIST_PART_BYTES
+cdef int64_t LIFE_MAX_NS = 0x7FFFFFFFFFFFFFFF
+
+
+cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
+    if size < LONG_FRAME_BYTES:
+        return hc_crc32(at, size)
+    checksum = crc32_of_long(PyMemoryView_FromMemory(<char*>at, size, PyBUF_READ))
+    hc_clear_vectors()
+    return checksum
+
+
+# Writing
+
+cdef struct Frames:
+    # Frames of one store's records, as they are made.
+    Output out
+    const char* store
+    uint8_t store_size
+    uint32_t count   # with those that the batch had before
+    Py_ssize_t most  # at so many bytes it is enough
+
+
+cdef inline uint64_t life_ns(int64_t deadline, uint64_t clock) noexcept nogil:
+    """Return what a frame says of a deadline (`hypercache.changes.stamps.ttl_of`)."""
+    cdef int64_t life = deadline - <int64_t>(clock >> 16)
+    if not deadline:
+        return 0
+    if not life:
+        return <uint64_t>-1
+    return <uint64_t>LIFE_MAX_NS if life > LIFE_MAX_NS // NS_PER_MS else <uint64_t>life * NS_PER_MS
+
+
+cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
+    """Add a record that is set; False where it is not written so."""
+    cdef size_t key_bytes = key_size(record), value_bytes = value_size(record), size
+    cdef uint8_t* at
+    if record.value_size == OBJECT or value_bytes > LONGEST_WHOLE:
+        return False
+    size = RECORD_HEAD_BYTES + frames.store_size + key_bytes + value_bytes
+    at = <uint8_t*>room_in(&frames.out, FRAME_HEAD_BYTES + size)
+    hc_put32(at, MAGIC)
+    at[4] = RECORD_FRAME >> 8
+    at[5] = RECORD_FRAME & 255
+    hc_put32(at + 6, <uint32_t>size)
+    frames.out.size += FRAME_HEAD_BYTES + size
+    at += FRAME_HEAD_BYTES
+    at[0] = NUMBERED_STAMPED
+    hc_put32(at + 1, frames.count)
+    hc_put64(at + 5, record.clock)
+    hc_put64(at + 13, origin_of(record, own))
+    at[21] = SET_TYPED_RECORD if record.value_size & PACKED else SET_RECORD
+    at[22] = frames.store_size
+    hc_put32(at + 23, <uint32_t>key_bytes)
+    hc_put32(at + 27, <uint32_t>value_bytes)
+    hc_put64(at + 31, life_ns(deadline_of(record), record.clock))
+    memcpy(at + RECORD_HEAD_BYTES, frames.store, frames.store_size)
+    # Key and value lie beside each other.
+    memcpy(at + RECORD_HEAD_BYTES + frames.store_size, key_at(record), key_bytes + value_bytes)
+    hc_put32(at - 4, <uint32_t>crc32_of(at, size))
+    frames.count += 1
+    return True
+
+
+cdef int begin_frames(Frames* frames, bytes store, uint32_t count, Py_ssize_t most) except -1:
+    if PyBytes_GET_SIZE(store) > 255:
+        raise OverflowError("the name of a store is too long")
+    frames.out.at = NULL
+    frames.out.size = frames.out.room = 0
+    frames.store = PyBytes_AS_STRING(store)
+    frames.store_size = <uint8_t>PyBytes_GET_SIZE(store)
+    frames.count = count
+    frames.most = most
+    return 0
+
+
+cdef inline bint is_full(Frames* frames) noexcept:
+    return <Py_ssize_t>frames.out.size >= frames.most
+
+
+def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize_t most, int limit):
+    """Return the next records of a frozen copy.
+
+    Args:
+        copy: the copy.
+        store: the store's name.
+        count: how many records their batch has already.
+        most: at so many bytes it ends.
+        limit: at so many records.
+
+    Returns:
+        Frames; how many they are; key, value, deadline and stamp of those that have none. At the end there is nothing of either.
+    """
+    cdef Frames frames
+    if type(copy) is not Frozen:
+        return b"", 0, copy.take(limit)
+    begin_frames(&frames, store, count, most)
+    try:
+        rows = (<Frozen>copy).read(limit, &frames)
+        return PyBytes_FromStringAndSize(frames.out.at, frames.out.size), frames.count - count, rows
+    finally:
+        free(frames.out.at)
+
+
+def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t most, changes):
+    """Return the records of keys as they are now.
+
+    Args:
+        table: has them.
+        store: the store's name.
+        count: how many records their batch has already.
+        most: at so many bytes it ends.
+        changes: yields keys, each with what is known of its change (`hypercache.changes.outbox.Change`).
+
+    Returns:
+        Frames; how many they are; the first key that there is more to say of, with its change, else None.
+    """
+    cdef Frames frames
+    cdef Record* record
+    cdef bytes key
+    cdef object change, last = None
+    cdef bint whole = False
+    begin_frames(&frames, store, count, most)
+    try:
+        left = None
+        while not is_full(&frames):
+            left = next(changes, None)
+            if left is None:
+                break
+            key, change = left
+            if change is not last:
+                last = change
+                whole = not change.follows
+            record = table.find(key) if whole else NULL
+            if record == NULL or table.has_expired(record) or not add_frame(&frames, record, table.own):
+                break
+            left = None
+        return PyBytes_FromStringAndSize(frames.out.at, frames.out.size), frames.count - count, left
+    finally:
+        free(frames.out.at)
+
+
+# Reading
+
+def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durable):
+    """Find the batches that follow each other from a place on, whole and sound.
+
+    Args:
+        data: a piece of a file.
+        at: where in it a batch begins.
+        base: where in the file the piece begins.
+        durable: up to where the file was durable by the batch before.
+
+    Returns:
+        Where the last of them ends; up to where the file was durable by that one.
+    """
+    cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
+    cdef const uint8_t* frame
+    cdef size_t size = PyBytes_GET_SIZE(data), end = at, length
+    cdef uint32_t count = 0, kind
+    cdef uint64_t says
+    while at <= size and size - at >= FRAME_HEAD_BYTES:
+        frame = start + at
+        length = hc_u32(frame + 6)
+        if hc_u32(frame) != MAGIC or length > size - at - FRAME_HEAD_BYTES:
+            break
+        kind = frame[4] << 8 | frame[5]
+        if kind == RECORD_FRAME:
+            if length < NUMBERED_BYTES or not frame[FRAME_HEAD_BYTES] & NUMBERED or hc_u32(frame + FRAME_HEAD_BYTES + 1) != count:
+                break
+            count += 1
+        elif kind != BATCH_END_FRAME or length != 8:
+            break
+        if crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
+            break
+        at += FRAME_HEAD_BYTES + length
+        if kind == BATCH_END_FRAME:
+            says = hc_u64(frame + FRAME_HEAD_BYTES)
+            if not durable <= says <= base + end:
+                break
+            durable = says
+            end = at
+            count = 0
+    return end, durable
+
+
+def load_records(dict stores not None, bytes data not None, size_t at, size_t stop, int limit):
+    """Put records into their stores, up to so many, unless what is held there is as late.
+
+    Args:
+        stores: by name.
+        data: has them, in batches that are whole and sound.
+        at: where the first one begins.
+        stop: where the last batch ends.
+        limit: how many are wanted.
+
+    Returns:
+        Where it ended; how many there were; the latest stamp of them. Where there were fewer than wanted, and it is not the end,
+        the next one is for others to read.
+    """
+    cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
+    cdef const uint8_t* frame
+    cdef const uint8_t* name = NULL
+    cdef uint8_t name_size = 0
+    cdef Filling filling = None
+    cdef size_t length, key_bytes, value_bytes
+    cdef uint64_t clock, origin, life, clock_max = 0, origin_max = 0
+    cdef int count = 0
+    if stop > <size_t>PyBytes_GET_SIZE(data):
+        raise ValueError("a batch ends behind its data")
+    while at < stop and stop - at >= FRAME_HEAD_BYTES and count < limit:
+        frame = start + at
+        length = hc_u32(frame + 6)
+        if length > stop - at - FRAME_HEAD_BYTES:
+            break
+        if frame[5] == BATCH_END_FRAME & 255:
+            at += FRAME_HEAD_BYTES + length
+            continue
+        frame += FRAME_HEAD_BYTES
+        if length < RECORD_HEAD_BYTES or frame[0] != NUMBERED_STAMPED:
+            break
+        key_bytes, value_bytes = hc_u32(frame + 23), hc_u32(frame + 27)
+        if key_bytes > KEY_MAX_BYTES or RECORD_HEAD_BYTES + frame[22] + key_bytes + value_bytes != length:
+            break
+        if name == NULL or name_size != frame[22] or memcmp(name, frame + RECORD_HEAD_BYTES, name_size):
+            name, name_size = frame + RECORD_HEAD_BYTES, frame[22]
+            filling = filling_of(stores, <const char*>name, name_size)
+            if filling is None:
+                break
+        clock, origin, life = hc_u64(frame + 5), hc_u64(frame + 13), hc_u64(frame + 31)
+        if not filling.take(
+            frame[21],
+            <const char*>frame + RECORD_HEAD_BYTES + name_size,
+            key_bytes,
+            value_bytes,
+            deadline_from(life, clock) if life else 0,
+            clock,
+            origin,
+        ):
+            break
+        if clock > clock_max or (clock == clock_max and origin > origin_max):
+            clock_max, origin_max = clock, origin
+        count += 1
+        at += FRAME_HEAD_BYTES + length
+    return at, count, stamp_from(clock_max, origin_max)
+
+
+cdef Filling filling_of(dict stores, const char* name, size_t size):
+    """Return what fills the store of a name; None where it is for others to find."""
+    try:
+        store = stores.get(PyBytes_FromStringAndSize(name, size).decode())
+    except UnicodeDecodeError:
+        return None
+    return None if store is None or type(store.table) is not Table else Filling(store)
+
+
+@cython.final
+cdef class Filling:
+    """A store that is filled; what is taken is no news to anybody (`hypercache.store.replica.Replica.apply_put`, `apply_delete`)."""
+
+    cdef Table table
+    cdef object buried
+    cdef bint buries
+    cdef uint64_t floor_clock, floor_origin
+
+    def __cinit__(self, store):
+        self.table = store.table
+        self.buried = self.table.deleted
+        self.buries = bool(self.buried.count or self.buried.floors)
+        self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
+
+    cdef int take(
+        self, int operation, const char* key, size_t size, size_t value_bytes, int64_t deadline, uint64_t clock, uint64_t origin
+    ) except -1:
+        """Take a record, or a deletion, unless what is held is as late; 0 where it is neither, or more than that."""
+        return self.take_at(operation, key, size, value_bytes, deadline, clock, origin, slot_of(key, size), hash_of(key, size))
+
+    cdef int take_at(
+        self,
+        int operation,
+        const char* key,
+        size_t size,
+        size_t value_bytes,
+        int64_t deadline,
+        uint64_t clock,
+        uint64_t origin,
+        uint32_t slot,
+        uint64_t hashed,
+    ) except -1:
+        """Do so where slot and hash of the key are known."""
+        cdef Table table = self.table
+        cdef Record* record
+        if not clock and not origin:
+            return 0
+        if operation == SET_RECORD or operation == SET_TYPED_RECORD:
+            if operation == SET_TYPED_RECORD and not is_packed(key + size, value_bytes):
+                return 0
+            if value_bytes > LONG_VALUE_BYTES:
+                # An object is made of it.
+                return 0
+            if deadline and deadline <= table.now:
+                return 0
+        elif operation != DELETE_RECORD:
+            return 0
+        if clock < self.floor_clock or (clock == self.floor_clock and origin <= self.floor_origin):
+            return NOT_LATER
+        record = table.find_in(slot, hashed, key, size)
+        if record != NULL:
+            if clock < record.clock or (clock == record.clock and origin <= origin_of(record, table.own)):
+                return NOT_LATER
+        elif self.buries:
+            stamp = stamp_from(clock, origin)
+            name = PyBytes_FromStringAndSize(key, size)
+            if stamp <= self.buried.get(slot, name) or stamp <= self.buried.floors.get(slot, 0):
+                return NOT_LATER
+        if clock > table.clock:
+            table.clock = clock
+        if operation != DELETE_RECORD:
+            table.write(key, size, key + size, value_bytes, PACKED if operation == SET_TYPED_RECORD else 0, deadline, clock, origin, slot, hashed)
+            if self.buries:
+                self.buried.discard(slot, PyBytes_FromStringAndSize(key, size))
+            return TAKEN
+        if record != NULL:
+            table.remove(key, size, slot, hashed)
+        self.buried.bury(slot, PyBytes_FromStringAndSize(key, size), stamp_from(clock, origin))
+        self.buries = True
+        return TAKEN
+
+
+cdef inline int64_t deadline_from(uint64_t life, uint64_t clock) noexcept nogil:
+    """Return the deadline that a frame tells (`hypercache.changes.stamps.deadline_of`)."""
+    cdef int64_t since = <int64_t>life
+    # Rounded up: cdivision cuts off towards zero.
+    return max(<int64_t>1, <int64_t>(clock >> 16) + since // NS_PER_MS + (since > 0 and since % NS_PER_MS != 0))

@@ -1,0 +1,1 @@
+"""Client port: the Twisted protocol that serves RESP connections."""

@@ -1,0 +1,60 @@
+"""What a data directory holds, at a look, before any of it is opened: whose it is, and whether stores are in it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from hypercache.persistence.disk import DirectoryDisk, Disk
+from hypercache.persistence.raft.records import Fault, read_records
+from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores.records import StoreReader
+from hypercache.persistence.stores.segments import snapshot_name, snapshot_numbers
+from hypercache.wire.messages import LogSegment, StoreFile
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+
+LOG_DIRECTORY: Final = "raft"
+"""Where in the data directory the Raft log is."""
+
+STORES_DIRECTORY: Final = "stores"
+"""Where in the data directory a node's own stores are."""
+
+
+def owner_of(data_dir: Path) -> tuple[int, int] | None:
+    """Return the node whose data is there, and its cluster, 0 where nothing says that; None where there is no data.
+
+    Raises OSError where it cannot be read.
+    """
+    disk = _disk_at(data_dir / LOG_DIRECTORY)
+    if disk is not None:
+        for number in reversed(segment_numbers(disk.names())):
+            with suppress(Fault, StopIteration):
+                _, head = next(read_records(disk, segment_name(number)))
+                if isinstance(head, LogSegment):
+                    return head.node_id, head.cluster_id
+    return next(((found.node_id, 0) for found in _stored(data_dir) if isinstance(found, StoreFile)), None)
+
+
+def holds_stores(data_dir: Path) -> bool:
+    """Whether a node has kept anything of its own stores there. Raises OSError where it cannot be read."""
+    return any(isinstance(found, list) for found in _stored(data_dir))
+
+
+def _stored(data_dir: Path) -> Iterator[object]:
+    """Yield what the files of the stores hold, up to what cannot be read of each."""
+    disk = _disk_at(data_dir / STORES_DIRECTORY)
+    if disk is None:
+        return
+    names = disk.names()
+    for name in (*map(snapshot_name, snapshot_numbers(names)), *map(segment_name, segment_numbers(names))):
+        with suppress(Fault):
+            yield from (found for _, found in StoreReader(disk, name))
+
+
+def _disk_at(directory: Path) -> Disk | None:
+    """Return a directory that is there; nothing is made."""
+    return DirectoryDisk(directory) if directory.is_dir() else None

@@ -1,0 +1,1 @@
+"""Raft log, term and snapshots on disk."""

@@ -1,0 +1,1 @@
+"""Append-only log and snapshots of stores on disk."""

@@ -1,0 +1,517 @@
+"""A node's own stores read back after a restart: strictly, step by step (docs/durability.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from hypercache.changes.message_builder import FLUSH_COMMAND
+from hypercache.changes.record_codec import SETS, value_set
+from hypercache.changes.stamps import deadline_of
+from hypercache.core import COMPILED
+from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
+from hypercache.limits import PERSIST_WHOLE_BYTES
+from hypercache.persistence.raft.records import BATCH_END_BYTES, Fault
+from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores.records import (
+    BASE,
+    END,
+    FORMAT,
+    KINDS,
+    SEGMENT,
+    SNAPSHOT,
+    StoreReader,
+    begun_in,
+    is_correction,
+    levels_in,
+)
+from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
+from hypercache.persistence.stores.synced_epochs import FoundLevels
+from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
+from hypercache.wire import Operation
+from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator, Mapping
+
+    from hypercache.persistence.disk import Disk
+    from hypercache.persistence.manifest import Manifest
+    from hypercache.store.store import Replay
+    from hypercache.wire.events import Extended
+    from hypercache.wire.extension import More, Part
+
+if COMPILED:
+    from hypercache.core._compiled import load_records, whole_batches
+else:
+    load_records = whole_batches = None
+
+_STEP_COUNT: Final = 1024
+_COMPILED_STEP_COUNT: Final = 8192
+_SET: Final = int(Operation.SET)
+_DELETE: Final = int(Operation.DELETE)
+_EXPIRE: Final = int(Operation.EXPIRE)
+_APPLY: Final = int(Operation.APPLY)
+
+
+class FilledStore(Protocol):
+    """What is filled; `hypercache.store.Store` is the one. Its time stands still: nothing expires while it is filled.
+
+    The compiled core fills its table by itself, as these methods would.
+    """
+
+    table: Any
+    floor: int
+    received: dict[bytes, int] | None
+    created: int
+
+    def discard_all(self) -> None:
+        """Empty the store as if nothing had ever been in it."""
+
+    def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int) -> bool:
+        """Take a record unless what is held is as late."""
+
+    def apply_delete(self, key: bytes, stamp: int) -> bool:
+        """Take a deletion unless what is held is as late."""
+
+    def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int) -> bool | None:
+        """Take a change of deadline; None where the record that it follows is not held."""
+
+    def apply_commands(self, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay) -> bool | None:
+        """Take the commands that changed a long value; None where the record that they follow is not held."""
+
+    def restore_vector(self, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
+        """Take note of what a record or a deletion has seen."""
+
+    def apply_flush(self, stamp: int) -> None:
+        """Drop everything at or under a stamp."""
+
+    def correct(self, limit: int, *, anew: bool) -> int:
+        """Have no stamp be above a limit."""
+
+
+class FilledStores(Protocol):
+    """Where the stores come from that are filled."""
+
+    def fill(self, name: str) -> FilledStore | None:
+        """Return the store of a name, made where it is missing; None where there may be no more."""
+
+
+class StoreRecovery:
+    """Fills stores with what a directory holds. Nothing is changed on the disk before `put_right`.
+
+    Raises LogDamagedError where it is damaged, or a part of it is missing, ConfigurationError where it is another node's, OSError
+    where it cannot be read.
+    """
+
+    def __init__(
+        self, disk: Disk, node_id: int, boot: int, stores: FilledStores, replay: Replay, manifest: Manifest | None = None
+    ) -> None:
+        self._disk = disk
+        self._node_id = node_id
+        self._boot = boot
+        self._stores = stores
+        self._replay = replay
+        self._manifest = manifest
+        self._by_name: dict[str, FilledStore] = {}
+        # The newest snapshot, what it leaves of no use, and the segment that was being made.
+        self._base = 0
+        self._leftovers: list[str] = []
+        self._unbegun: list[str] = []
+        # Of the last segment: its name, where what is whole of it ends, and whether that must be marked as an end.
+        self._cut: tuple[str, int, int | None] | None = None
+        self._last: StoreFile | None = None
+        self._ended = False
+        self._parts: _Parts | None = None
+        # `orphans`: changes of a record that was not there; the key is taken for deleted; `homeless`: records of stores for which
+        # there was no place.
+        self.records = self.orphans = self.homeless = 0
+        self.bytes_read = self.bytes_total = 0
+        self.stamp = 0  # no stamp that was found is higher; nor was the node's clock
+        # `snapshot_bytes`: how long the snapshot is; 0 where there is none; `saved_ms`: when the snapshot was begun, Unix
+        # milliseconds; 0 where there is none.
+        self.snapshot_bytes = self.saved_ms = 0
+        self.segments: list[tuple[int, int]] = []  # number and size of each segment that counts, ascending
+        self.next_number = 1
+        self.complete = False  # whether all is here that earlier starts have acknowledged, for sure; known at the end
+        self.levels: dict[
+            str, FoundLevels
+        ] = {}  # the synced epochs of stores of level `quorum`, by name; proved only where all is here
+        self.cut_bytes = 0  # how much was written at the end of the last segment and was never whole
+
+    def steps(self) -> Iterator[None]:
+        """Do it; who iterates may pause wherever it yields."""
+        disk = self._disk
+        names = disk.names()
+        snapshots = snapshot_numbers(names)
+        numbers = segment_numbers(names)
+        base = self._base = snapshots[-1] if snapshots else 0
+        if self._manifest is not None:
+            self._manifest.require(disk, since=base)
+        self._leftovers += [snapshot_name(number) for number in snapshots[:-1]]
+        if PART_NAME in names:
+            self._leftovers.append(PART_NAME)
+        if numbers and not self._is_begun(numbers[-1]):
+            self._unbegun.append(segment_name(numbers.pop()))
+        kept = [number for number in numbers if number >= base]
+        self._leftovers += [segment_name(number) for number in numbers if number < base]
+        expected = base or 1
+        for number in kept:
+            if number != expected:
+                raise self._damaged(segment_name(expected), 0, f"the segment is missing, and segment {number} is there")
+            expected += 1
+        self.bytes_total = sum(disk.size(segment_name(number)) for number in kept)
+        if base:
+            self.snapshot_bytes = disk.size(snapshot_name(base))
+            self.bytes_total += self.snapshot_bytes
+            yield from self._read_snapshot(base, followed=bool(kept))
+        for number in kept:
+            yield from self._read_segment(number, last=number == kept[-1])
+        self.next_number = expected
+        self.complete = self._is_complete()
+
+    def put_right(self) -> None:
+        """Remove what nothing needs any more, and cut off what was never whole, durably.
+
+        Raises DiskFullError where there is no room to write down what must be there then, OSError where the disk fails.
+        """
+        # A process that was killed may have left what the disk does not have yet, names and content.
+        self._disk.sync()
+        if self.segments:
+            last = self._disk.open(segment_name(self.segments[-1][0]))
+            last.sync()
+            last.close()
+        self._remove(self._leftovers)
+        if not self._name_files() and (self._cut is not None or self._unbegun):
+            raise DiskFullError(f"{self._disk.path}: what a crash left cannot be put right: the disk is full, or read-only")
+        self._remove(self._unbegun)
+        if self._cut is not None:
+            name, end, begin = self._cut
+            file = self._disk.open(name)
+            file.truncate(end)
+            file.sync()
+            if begin is not None:
+                file.append(LogBatch(begin).encode_frame())
+                file.sync()
+            file.close()
+
+    def _remove(self, names: list[str]) -> None:
+        for name in names:
+            self._disk.remove(name)
+        if names:
+            self._disk.sync()
+
+    def _name_files(self) -> bool:
+        """Have it written down which files there are, and how long they are when they are put right; return whether it is."""
+        if self._manifest is None:
+            return True
+        snapshot = {snapshot_name(self._base): self.snapshot_bytes} if self._base else {}
+        log = {segment_name(number): size for number, size in self.segments}
+        if self._cut is not None:
+            log[self._cut[0]] = self._cut[1]
+        return self._manifest.keep(snapshot=snapshot, log=log)
+
+    # Files
+
+    def _read_snapshot(self, number: int, *, followed: bool) -> Iterator[None]:
+        name = snapshot_name(number)
+        head, ended, done = None, False, False
+        reader = StoreReader(self._disk, name)
+        try:
+            for offset, found in reader:
+                _require(not done, offset, "something follows the end of the snapshot")
+                if isinstance(found, list):
+                    _require(head is not None, offset, "it does not begin as a snapshot")
+                    yield from self._apply(offset, found, first=None)
+                elif isinstance(found, LogBatch):
+                    done = ended
+                    if head is not None and not ended:
+                        yield from self._take_batches(reader, 0, 0)
+                elif head is None:
+                    head = self._head(name, found, (SNAPSHOT, BASE), number)
+                    yield from self._take_batches(reader, 0, 0)
+                else:
+                    ended = found.kind == END
+                self.bytes_read = reader.offset
+        except Fault as fault:
+            raise self._damaged(name, fault.offset, fault.reason) from None
+        if head is None or not done:
+            raise self._damaged(name, self.snapshot_bytes, "the end of the snapshot is missing")
+        if head.kind == BASE and not followed:
+            raise self._damaged(segment_name(number), 0, "the log is missing that the snapshot is followed by")
+        if head.kind == SNAPSHOT:
+            # What came after it was not kept.
+            self.levels.clear()
+        self.bytes_read = self.snapshot_bytes
+        self.saved_ms = head.hlc >> 16
+
+    def _is_begun(self, number: int) -> bool:
+        """Whether the head of the last segment was written; it was being made else."""
+        name = segment_name(number)
+        marks = 0
+        try:
+            for _, found in StoreReader(self._disk, name):
+                marks += not isinstance(found, list)
+                if marks == 2:
+                    return True
+            fault = Fault(0, "")
+        except Fault as found_fault:
+            fault = found_fault
+        self._require_torn(name, 0, fault)
+        return False
+
+    def _read_segment(self, number: int, *, last: bool) -> Iterator[None]:
+        name = segment_name(number)
+        size = self._disk.size(name)
+        base = self.bytes_read
+        # Where the last whole batch ends, and up to where the file is durable for sure.
+        end = durable = 0
+        head: StoreFile | None = None
+        batch: list[tuple[int, list[Extended]]] = []
+        before, ended = self._last, self._ended
+        self._ended = False
+        fault: Fault | None = None
+        reader = StoreReader(self._disk, name)
+        try:
+            for offset, found in reader:
+                if isinstance(found, list):
+                    _require(head is not None, offset, "it does not begin as a segment")
+                    _require(not self._ended, offset, "a record follows the end of the log")
+                    batch.append((offset, found))
+                elif isinstance(found, StoreFile):
+                    if head is None:
+                        head = self._last = self._head(name, found, (SEGMENT,), number)
+                        if before is not None and before.boot != head.boot and not _is_whole(before, ended, head.boot):
+                            self.levels.clear()
+                    else:
+                        _require(found.kind == END, offset, "the beginning of a file inside of one")
+                        self._ended = True
+                else:
+                    _require(durable <= found.begin <= end, offset, f"a batch says that {found.begin} bytes of {end} are durable")
+                    durable = found.begin
+                    yield from self._apply_batch(batch)
+                    batch.clear()
+                    if head is not None and not self._ended:
+                        durable = yield from self._take_batches(reader, base, durable)
+                    end = reader.offset
+                    self.bytes_read = base + end
+        except Fault as raised:
+            fault = raised
+        self.segments.append((number, end))
+        if fault is None and end == size and head is not None:
+            self.bytes_read = base + size
+            return
+        if not last:
+            raise self._damaged(name, fault.offset if fault else size, fault.reason if fault else "the end of a batch is missing")
+        self.cut_bytes = size - end
+        if fault is not None:
+            rest = self._require_torn(name, end, fault)
+            self.cut_bytes = content_end(rest)
+            if is_batch_end(rest[fault.offset - end :]):
+                # Of the last batch its end alone is missing, which says nothing: the batch is whole.
+                yield from self._apply_batch(batch)
+                end, self.cut_bytes = fault.offset, 0
+                self._cut = (name, end, durable)
+                self.segments[-1] = (number, end + BATCH_END_BYTES)
+        if self._cut is None:
+            self._cut = (name, end, None)
+        self.bytes_read = base + size
+
+    def _head(self, name: str, head: StoreFile, kinds: tuple[int, ...], number: int) -> StoreFile:
+        """Hold a file's first record against its name and this node."""
+        if head.node_id != self._node_id:
+            raise ConfigurationError(
+                f"{self._disk.path}/{name} is of node {head.node_id}, and this is node {self._node_id}; "
+                "give each node a --data-dir of its own"
+            )
+        if head.format != FORMAT:
+            raise ConfigurationError(f"{self._disk.path}/{name} has format {head.format}, and this version reads {FORMAT}")
+        if head.kind not in kinds or head.number != number:
+            raise Fault(0, f"it does not begin as {name} does", sound=True)
+        self.stamp = max(self.stamp, head.hlc << 64)
+        return head
+
+    def _require_torn(self, name: str, begin: int, fault: Fault) -> bytes:
+        """Return the file from the end of its last whole batch on, where what is bad behind that was never durable."""
+        rest = self._disk.read(name, begin, self._disk.size(name))
+        if fault.sound or not is_unsynced(rest, begin, fault.offset - begin, KINDS):
+            raise self._damaged(name, fault.offset, fault.reason)
+        return rest
+
+    def _is_complete(self) -> bool:
+        last = self._last
+        if last is None:
+            # What was never written was never acknowledged, where no start came before.
+            return self._boot == 1
+        return _is_whole(last, self._ended, self._boot)
+
+    def _damaged(self, name: str, offset: int, reason: str) -> LogDamagedError:
+        away = "it" if self._manifest is None else f"it and {self._manifest.path}"
+        advice = f"restore the directory from a copy, or, where other nodes or an origin have the data, move {away} away"
+        return LogDamagedError(f"{self._disk.path}/{name}", offset, f"{reason}; {advice}")
+
+    # Records
+
+    def _take_batches(self, reader: StoreReader, base: int, durable: int) -> Generator[None, None, int]:
+        """Have the compiled core put the batches that come next into their stores, as long as they are whole and sound.
+
+        ``base`` is how many bytes the files before have; ``durable``, and what is returned, up to where the file was durable by the
+        last batch.
+        """
+        while whole_batches is not None:
+            stop, durable = whole_batches(reader.data, reader.at, reader.offset - reader.at, durable)
+            if stop == reader.at:
+                if len(reader.data) - reader.at < PERSIST_WHOLE_BYTES and reader.read_on(PERSIST_WHOLE_BYTES):
+                    continue
+                break
+            while reader.at < stop:
+                reader.at, count, stamp = load_records(self._by_name, reader.data, reader.at, stop, _COMPILED_STEP_COUNT)
+                self.records += count
+                self.stamp = max(self.stamp, stamp)
+                self.bytes_read = base + reader.offset
+                if count < _COMPILED_STEP_COUNT and reader.at < stop:
+                    # The next one is none of the usual.
+                    offset, found = reader.offset, reader.take()
+                    assert isinstance(found, list), "marks are taken with their batch"
+                    yield from self._apply(offset, found, first=None)
+                else:
+                    yield
+        return durable
+
+    def _apply_batch(self, batch: list[tuple[int, list[Extended]]]) -> Iterator[None]:
+        first = 0
+        for offset, run in batch:
+            yield from self._apply(offset, run, first)
+            first += len(run)
+
+    def _apply(self, offset: int, run: list[Extended], first: int | None) -> Iterator[None]:
+        """Put a run of records into their stores.
+
+        ``offset``: where it begins. ``first``: the number in its batch that the first one must have; None for any.
+        """
+        for place, event in enumerate(run):
+            extension = event.extension
+            message: ReplicateData = event.message  # type: ignore[assignment]
+            stamp = extension.stamp
+            if not stamp or (first is not None and extension.exchange != first + place):
+                raise Fault(offset, f"record {place} of the run is not the one that belongs there", sound=True)
+            if stamp > self.stamp:
+                self.stamp = stamp
+            store = self._by_name.get(message.store)
+            if store is None:
+                store = self._find(message.store)
+                if store is None:
+                    self.homeless += 1
+                    continue
+            operation = message.operation
+            if operation == _SET and extension.more is None:
+                store.apply_put(message.key, message.value, deadline_of(message.ttl, stamp), stamp)
+            elif operation == _DELETE and extension.more is None:
+                store.apply_delete(message.key, stamp)
+            else:
+                try:
+                    self._apply_rare(offset, store, message, stamp, extension.more)
+                except MalformedMessageError as error:
+                    raise Fault(offset, str(error), sound=True) from None
+            if not place % _STEP_COUNT:
+                self._forget_received()
+                yield
+        self.records += len(run)
+        self._forget_received()
+        yield
+
+    def _apply_rare(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, more: More | None) -> None:
+        operation, key = message.operation, message.key
+        sets = operation in SETS and (more is None or more.part is not None or more.version_vector is not None)
+        if operation == _APPLY and more is not None and more.follows:
+            held = store.table.stamp_of(key)
+            if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
+                _require(held != more.follows, offset, "a command that changed a value, and cannot run here")
+                self.orphans += 1
+                store.apply_delete(key, stamp)
+        elif operation == _APPLY:
+            self._apply_command(offset, store, message, stamp)
+        elif operation == _EXPIRE and more is not None and more.follows:
+            if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, more.follows) is None:
+                # Whatever is held of the key is older than what was there.
+                self.orphans += 1
+                store.apply_delete(key, stamp)
+        elif sets and more is not None and more.part is not None:
+            self._take_part(offset, store, message, stamp, more.part)
+        elif sets:
+            store.apply_put(key, value_set(message), deadline_of(message.ttl, stamp), stamp)
+        elif operation == _DELETE:
+            store.apply_delete(key, stamp)
+        else:
+            raise Fault(offset, f"operation {operation} is none that a store's log has", sound=True)
+        if more is not None and more.version_vector is not None:
+            store.restore_vector(key, stamp, more.version_vector)
+
+    def _apply_command(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int) -> None:
+        value = message.value
+        if value == FLUSH_COMMAND:
+            store.apply_flush(stamp)
+            return
+        if is_correction(value):
+            store.correct(stamp, anew=False)
+            return
+        created, levels = begun_in(value), levels_in(value)
+        if created is not None:
+            if 0 < store.created < created:
+                store.discard_all()
+                self.levels.pop(message.store, None)
+            store.created = max(store.created, created)
+        elif levels is not None:
+            self.levels.setdefault(message.store, FoundLevels(store.created, {})).slots.update(levels)
+        else:
+            raise Fault(offset, "a command that no store's log has", sound=True)
+
+    def _take_part(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, part: Part) -> None:
+        """Put a value together that was written in parts, which follow each other."""
+        parts = self._parts
+        if not part.offset:
+            parts = self._parts = _Parts(message.key, stamp, part.total)
+        if (
+            parts is None
+            or (parts.key, parts.stamp, parts.total, len(parts.data)) != (message.key, stamp, part.total, part.offset)
+            or part.offset + len(message.value) > part.total
+        ):
+            raise Fault(offset, "a part of a value that does not follow the one before", sound=True)
+        parts.data += message.value
+        if len(parts.data) == part.total:
+            self._parts = None
+            whole = value_set(replace(message, value=bytes(parts.data)))
+            store.apply_put(parts.key, whole, deadline_of(message.ttl, stamp), stamp)
+
+    def _find(self, name: str) -> FilledStore | None:
+        store = self._stores.fill(name)
+        if store is not None:
+            self._by_name[name] = store
+        return store
+
+    def _forget_received(self) -> None:
+        """What is read back is no news to anybody."""
+        for store in self._by_name.values():
+            if store.received:
+                store.received.clear()
+
+
+def _is_whole(last: StoreFile, ended: bool, boot: int) -> bool:
+    """Say whether a start finds all that the one before had acknowledged, by the last file of that."""
+    return last.boot == boot - 1 and (last.fsync == ALWAYS or ended)
+
+
+def _require(holds: bool, offset: int, reason: str) -> None:
+    """Refuse a record with the right checksum that does not belong where it stands."""
+    if not holds:
+        raise Fault(offset, reason, sound=True)
+
+
+class _Parts(msgspec.Struct):
+    """A value of which not all parts are there yet."""
+
+    key: bytes
+    stamp: int
+    total: int
+    data: bytearray = msgspec.field(default_factory=bytearray)

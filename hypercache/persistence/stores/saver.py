@@ -1,0 +1,245 @@
+"""When a node's own stores are written whole: asked for, due by what has changed, or the log has grown (docs/durability.md)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from twisted.logger import Logger
+
+from hypercache.changes.dispatcher import Sink
+from hypercache.errors import ConfigurationError
+from hypercache.limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
+from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_pieces, snapshot_fault
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+
+    from hypercache.changes.outbox import Change
+    from hypercache.persistence.disk import Disk
+    from hypercache.persistence.io_worker import JournalThread
+    from hypercache.persistence.manifest import Manifest
+    from hypercache.persistence.stores.log import StoreLog
+    from hypercache.persistence.stores.segments import StoreSegments
+    from hypercache.persistence.stores.synced_epochs import StoreLevels
+    from hypercache.store import Store
+
+    Saved = Callable[[str | None], None]
+
+_log = Logger()
+_RETRY_SECONDS: Final = 5.0
+
+
+class SavePoint(msgspec.Struct, frozen=True):
+    """A snapshot is due when so much time has passed since the last one and so many keys have changed."""
+
+    seconds: int
+    changes: int
+
+
+def save_points(texts: Iterable[str]) -> tuple[SavePoint, ...]:
+    """Return what ``persistence.snapshot_after`` says. Raises ConfigurationError where one of them is something else."""
+    points = []
+    for each in texts:
+        words = each.split()
+        if len(words) != 2 or not all(word.isdecimal() and int(word) for word in words):
+            raise ConfigurationError(
+                f'persistence.snapshot_after: {each!r} must be seconds and a number of changes, as in "300 100"'
+            )
+        points.append(SavePoint(int(words[0]), int(words[1])))
+    return tuple(points)
+
+
+class Saver(Sink):
+    """Makes snapshots, one at a time, and takes the log before them away."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        node_id: int,
+        boot: int,
+        *,
+        stores: Callable[[], Iterable[Store]],
+        levels: StoreLevels,
+        journal: JournalThread,
+        clock: Any,
+        wall: Callable[[], float],
+        timer: Callable[[], float],
+        now_hlc: Callable[[], int],
+        number: int,
+        log: StoreLog | None = None,
+        segments: StoreSegments | None = None,
+        manifest: Manifest | None = None,
+    ) -> None:
+        self._disk = disk
+        self._node_id = node_id
+        self._boot = boot
+        self._stores = stores
+        self._levels = levels
+        self._journal = journal
+        self._clock = clock
+        self._wall = wall
+        self._timer = timer  # returns seconds that never go back, to measure with
+        self._now_hlc = now_hlc
+        self._number = number
+        self._log = log  # the log that is replaced; None where there is none
+        self._segments = segments
+        self._manifest = manifest
+        self._told: list[Saved] = []
+        self._told_next: list[Saved] = []
+        self._hurried = False
+        self._file: SnapshotFile | None = None
+        self._pieces: Iterator[bytes | None] = iter(())
+        self._changes_before = 0
+        self._began_at = self._ended_at = 0.0
+        self._begun_ms = 0
+        self.changes = 0  # keys changed since the last snapshot, or the last start
+        self.running = self.scheduled = False  # `scheduled`: whether another one follows it
+        self.saves = 0
+        self.saved_ms = 0  # when the last one was begun, Unix milliseconds
+        self.size = 0  # how long that is, in bytes; 0 where there is none
+        self.last_error: str | None = None  # why the last one failed; None where it did not
+        self.last_seconds = -1.0  # how long it took; -1 where there was none
+
+    # What changes
+
+    def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
+        """Count what was changed here."""
+        self.changes += len(whole) + len(deadlines)
+
+    def received(self, store: Store, keys: Collection[bytes]) -> None:
+        """Count what was changed from elsewhere."""
+        self.changes += len(keys)
+
+    def flushed(self, store: Store, floor: int) -> None:
+        """Count a flush."""
+        self.changes += 1
+
+    # When one is made
+
+    @property
+    def seconds_running(self) -> float:
+        """How long the one that is being made has taken; -1 where there is none."""
+        return self._timer() - self._began_at if self.running else -1.0
+
+    def save(self, told: Saved | None = None, *, hurried: bool = False) -> None:
+        """Make a snapshot; while one is being made, another one after it.
+
+        ``told``: called when it is made, with None, or with why it could not be. ``hurried``: whether it is made without rest.
+        """
+        if self.running:
+            self.scheduled = True
+            if told is not None:
+                self._told_next.append(told)
+            return
+        self.running = True
+        self._hurried = hurried
+        if told is not None:
+            self._told.append(told)
+        self._began_at = self._timer()
+        self._settle()
+
+    def hurry(self) -> None:
+        """Make the one that is under way without rest."""
+        self._hurried = True
+
+    def is_due(self, points: Iterable[SavePoint], last_ms: int) -> bool:
+        """Whether one is due by what has changed since the last one."""
+        since = self._wall() - max(self.saved_ms, last_ms) / 1000
+        return self._may_try and any(self.changes >= point.changes and since >= point.seconds for point in points)
+
+    def has_outgrown(self, least_bytes: int, growth_percent: int) -> bool:
+        """Whether the log has become long enough to be replaced: at least so many bytes, and so much longer than the snapshot."""
+        log_bytes = self._segments.size if self._segments is not None else 0
+        return bool(self._may_try and least_bytes and log_bytes >= max(least_bytes, self.size * growth_percent // 100))
+
+    @property
+    def _may_try(self) -> bool:
+        return not self.running and (self.last_error is None or self._timer() >= self._ended_at + _RETRY_SECONDS)
+
+    # How it is made
+
+    def _settle(self) -> None:
+        """Begin once the stores have brought back what a flush left: a copy of them would do it all at once."""
+        settling = [store for store in self._stores() if store.settles]
+        end = self._timer() + PERSIST_SLICE_SECONDS if settling else 0.0
+        for store in settling:
+            while store.settles and store.release_one():
+                if self._timer() >= end:
+                    self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._settle)
+                    return
+        if self._log is not None:
+            self._log.turn_over(self._turned_over)
+        else:
+            self._begin(self._number)
+
+    def _turned_over(self, number: int, fault: str) -> None:
+        if number:
+            self._begin(number)
+        else:
+            self._end(fault)
+
+    def _begin(self, number: int) -> None:
+        self._number = number
+        self._begun_ms = int(self._wall() * 1000)
+        self._changes_before = self.changes
+        self._pieces = frozen_pieces(self._stores(), self._levels.all())
+        followed = self._log is not None
+        self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
+        self._journal.run(partial(self._file.begin, self._now_hlc()), self._go_on)
+
+    def _go_on(self, _: object, error: BaseException | None) -> None:
+        if error is not None:
+            self._give_up(error)
+        else:
+            self._step()
+
+    def _step(self) -> None:
+        """Encode for a while, until there is something to write."""
+        file = self._file
+        assert file is not None, "a snapshot is under way"
+        end = self._timer() + PERSIST_SLICE_SECONDS
+        for piece in self._pieces:
+            if piece is not None:
+                self._journal.run(partial(file.add, piece), self._go_on)
+                return
+            if self._timer() >= end:
+                self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._step)
+                return
+        self._journal.run(partial(file.finish, self._now_hlc()), self._finished)
+
+    def _finished(self, _: object, error: BaseException | None) -> None:
+        file = self._file
+        if error is not None or file is None:
+            self._give_up(error)
+            return
+        self.saves += 1
+        self.saved_ms = self._begun_ms
+        self.size = file.size
+        self.changes -= self._changes_before
+        if self._log is not None:
+            self._log.drop_before(self._number)
+        self._end(None)
+
+    def _give_up(self, error: BaseException | None) -> None:
+        """Remove what there is of it; the one before is still there."""
+        fault = snapshot_fault(self._disk, error) if isinstance(error, OSError) else error
+        file, self._pieces = self._file, iter(())
+        assert file is not None, "a snapshot is under way"
+        self._journal.run(file.abandon, lambda _, __: self._end(str(fault)))
+
+    def _end(self, fault: str | None) -> None:
+        self._file = None
+        self.running = False
+        self.last_error = fault
+        self._ended_at = self._timer()
+        self.last_seconds = self._ended_at - self._began_at
+        if fault is not None:
+            _log.error("no snapshot of the stores could be made: {reason}", reason=fault)
+        told, self._told, self._told_next = self._told, self._told_next, []
+        again, self.scheduled = self.scheduled, False
+        if again:
+            self.save(hurried=self._hurried)
+        for each in told:
+            each(fault)

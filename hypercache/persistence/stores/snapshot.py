@@ -1,0 +1,156 @@
+"""A snapshot of a node's own stores: as of one moment, written little by little, beside and renamed (docs/durability.md)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import StorageError
+from hypercache.limits import PERSIST_BATCH_BYTES, PERSIST_SNAPSHOT_SYNC_BYTES
+from hypercache.persistence.disk import AppendFile, DeniedError, Disk, refusal
+from hypercache.persistence.segments import segment_name, segment_numbers
+from hypercache.persistence.stores.records import BASE, END, FORMAT, SNAPSHOT, Batch
+from hypercache.persistence.stores.segments import NO, PART_NAME, snapshot_name, snapshot_numbers
+from hypercache.values import encoded
+from hypercache.wire.messages import LogBatch, StoreFile
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from hypercache.persistence.manifest import Manifest
+    from hypercache.store import Store
+    from hypercache.store.histories import FrozenVectors
+    from hypercache.store.table import Frozen
+
+
+_STEP_COUNT: Final = 256
+
+
+class SnapshotFile:
+    """The file of a snapshot on its way; every call may block on the disk, and one is made at a time.
+
+    What raises an OSError leaves the file to `abandon`; nothing else on the disk has changed. ``followed``: whether the segments
+    from that number on follow it.
+    """
+
+    def __init__(
+        self, disk: Disk, node_id: int, boot: int, number: int, *, followed: bool, manifest: Manifest | None = None
+    ) -> None:
+        self._disk = disk
+        self._node_id = node_id
+        self._boot = boot
+        self._number = number
+        self._kind = BASE if followed else SNAPSHOT
+        self._manifest = manifest
+        self._file: AppendFile | None = None
+        self._unsynced_bytes = 0
+        self.size = 0
+
+    def begin(self, hlc: int) -> None:
+        """Make the file."""
+        self._file = self._disk.create(PART_NAME)
+        self.add(self._mark(self._kind, hlc))
+
+    def add(self, piece: bytes) -> None:
+        """Write what comes next."""
+        file = self._file
+        assert file is not None, "it is begun first"
+        file.append(piece)
+        self.size += len(piece)
+        self._unsynced_bytes += len(piece)
+        # The log is synced meanwhile, and would have to wait for all that is not written yet.
+        if self._unsynced_bytes >= PERSIST_SNAPSHOT_SYNC_BYTES:
+            file.sync()
+            self._unsynced_bytes = 0
+
+    def finish(self, hlc: int) -> None:
+        """Put it in the place of the one before, durably; what it holds, too, is removed then."""
+        file = self._file
+        assert file is not None, "it is begun first"
+        self.add(self._mark(END, hlc) + LogBatch(0).encode_frame())
+        file.sync()
+        file.close()
+        self._file = None
+        disk = self._disk
+        name = snapshot_name(self._number)
+        disk.replace(PART_NAME, name)
+        disk.sync()
+        if self._manifest is not None:
+            self._manifest.keep(snapshot={name: self.size}, log=None if self._kind == BASE else {})
+        names = disk.names()
+        for number in snapshot_numbers(names):
+            if number < self._number:
+                disk.remove(snapshot_name(number))
+        if self._kind == SNAPSHOT:
+            for number in segment_numbers(names):
+                if number < self._number:
+                    disk.remove(segment_name(number))
+        disk.sync()
+
+    def abandon(self) -> None:
+        """Remove it; where that is denied the next start does it."""
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+            with suppress(DeniedError):
+                self._disk.remove(PART_NAME)
+
+    def _mark(self, kind: int, hlc: int) -> bytes:
+        return StoreFile(kind, NO, FORMAT, self._node_id, self._boot, self._number, hlc).encode_frame()
+
+
+def snapshot_fault(disk: Disk, error: OSError) -> StorageError:
+    """Return what is said of a snapshot that could not be written; the one before is still there."""
+    what = f"{disk.path}: a snapshot could not be written"
+    return refusal(error, what) or StorageError(f"{what}: {error}")
+
+
+def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
+    """Return the pieces of a snapshot of stores as they are now; they may change while the pieces are asked for.
+
+    Yields a piece, or None where there is none yet: time to rest, perhaps.
+    """
+    frozen = [(store, store.freeze(), store.vectors(), store.floor, store.stamp) for store in stores if store.log is None]
+    batch = Batch()
+    for store, _, _, _, stamp in frozen:
+        name = store.name.encode()
+        if store.created:
+            batch.begun(name, store.created, stamp)
+        if levels.get(store.name):
+            # They count only once the snapshot is whole.
+            batch.levels(name, levels[store.name], stamp)
+    return _pieces(frozen, batch)
+
+
+def _pieces(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch) -> Iterator[bytes | None]:
+    # Deletions first: the sooner, the nearer to the moment. One that was replaced by a record since is missing, one that was
+    # remembered since is left out; by the log, what follows from both is known.
+    for store, _, _, floor, stamp in frozen:
+        name = store.name.encode()
+        if floor:
+            batch.flush(name, floor)
+        for key, buried in store.buried():
+            if floor < buried <= stamp:
+                batch.delete(name, key, buried, store.vector_of(key, buried))
+                if batch.size >= PERSIST_BATCH_BYTES:
+                    yield _ended(batch)
+        yield None
+    while frozen:
+        store, copy, vectors, _, _ = frozen.pop()
+        name = store.name.encode()
+        while True:
+            rows = batch.put_copied(name, copy, _STEP_COUNT) if vectors is None else copy.take(_STEP_COUNT) or None
+            if rows is None:
+                break
+            for key, value, deadline, stamp in rows:
+                vector = vectors.seen_by(key, stamp) if vectors is not None else None
+                batch.put(name, key, encoded(value), deadline, stamp, vector)
+                if batch.size >= PERSIST_BATCH_BYTES:
+                    yield _ended(batch)
+            yield _ended(batch) if batch.size >= PERSIST_BATCH_BYTES else None
+    if batch.count:
+        yield _ended(batch)
+
+
+def _ended(batch: Batch) -> bytes:
+    return batch.take() + LogBatch(0).encode_frame()

@@ -1,0 +1,6 @@
+"""Finds plug-ins in `hypercache.plugins`, checks them, and makes what a node is composed of."""
+
+from hypercache.plugin_loader.handlers import plugin_handlers
+from hypercache.plugin_loader.loading import Plugin, Plugins, complaint, load_plugins, log_plugins
+
+__all__ = ["Plugin", "Plugins", "complaint", "load_plugins", "log_plugins", "plugin_handlers"]

@@ -1,0 +1,157 @@
+"""Commands as the log has them run: with the entry's time and luck, and with nothing that only one node knows."""
+
+from __future__ import annotations
+
+import random
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from hypercache.core import COMPILED
+from hypercache.errors import CommandError
+from hypercache.limits import RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
+from hypercache.resp import CommandTable, ServerContext, built_in_commands
+from hypercache.resp.execution import run_at
+from hypercache.resp.placement import key_places
+from hypercache.resp.replies import OK, error
+from hypercache.resp.stats.slowlog_monitor import Observed
+from hypercache.values.encoding_limits import Packing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.store import Store
+
+if COMPILED:
+    from hypercache.core import _compiled
+
+_INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
+_REFUSED: Final = error("ERR this command does not run on a store of level raft")
+_ANSWER_FULL: Final = error("ERR not done: the replies to the commands before it are too long together")
+_OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
+
+
+class _Server:
+    """What commands may know of the server: the same on every node."""
+
+    packing = Packing()
+    router = None
+    steps = None
+
+    def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
+        self.table = table
+        self.value_max_bytes = value_max_bytes
+        self.report_failure = report_failure
+        self.observed: Final = Observed(cast("ServerContext", self))
+        self.chance = 0
+        self._rng: random.Random | None = None
+
+    def draw(self, chance: int) -> None:
+        self.chance = chance
+        self._rng = None
+
+    def all_can(self, name: str) -> bool:
+        """Say yes: who proposed an entry has seen to that."""
+        return True
+
+    @property
+    def rng(self) -> random.Random:
+        """Luck, the same for everybody who applies the entry."""
+        if self._rng is None:
+            self._rng = random.Random(self.chance)
+        return self._rng
+
+
+class _Session:
+    """What commands need of a session; it is its keyspace as well, for there is one store alone."""
+
+    no_touch = False
+    authenticated = True
+    clustered = scripted = False
+    tracking = None
+
+    def __init__(self, server: _Server) -> None:
+        self.server = server
+        self.keyspace = self
+        self.resp = 2
+        self.store: Any = None
+
+    def by_index(self, index: int) -> Any:
+        """Refuse: what other stores hold is no part of the log."""
+        raise CommandError(_OTHER_STORES)
+
+    def all_stores(self) -> list[Any]:
+        return [self.store]
+
+    def has_room(self, store: Any) -> bool:
+        """Say yes: what memory a node has must not decide what an entry does."""
+        return True
+
+    def empty_aside(self, stamp: int = 0) -> None:
+        """Leave all other stores as they are."""
+
+
+@cache
+def _commands() -> CommandTable:
+    """Return what entries may call; nothing is counted there, so that one table does for all."""
+    return built_in_commands().extended([run_at.at])
+
+
+class Applier:
+    """Runs the writes of entries."""
+
+    def __init__(self, report_failure: Callable[[str, Exception], None], *, value_max_bytes: int = RAFT_VALUE_MAX_BYTES) -> None:
+        self._table = _commands()
+        self._report_failure = report_failure
+        self._server = _Server(self._table, value_max_bytes, report_failure)
+        self._session: Any = _Session(self._server)
+        self._answer_bytes = 0
+
+    def begin(self, chance: int) -> None:
+        """Begin an entry with 64 random bits of the leader's."""
+        self._server.draw(chance)
+        self._answer_bytes = 0
+
+    def run(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
+        """Run the commands of a unit; return a reply to each."""
+        session = self._session
+        session.store = store
+        session.resp = resp
+        is_bare = COMPILED and store.is_bare and type(store.table) is _compiled.Table
+        replies: list[bytes] = []
+        while len(replies) < len(requests):
+            request = requests[len(replies)]
+            if len(request) != 3 or request[0] not in (b"SET", b"set"):
+                reply = self._run_one(request) if self._answer_bytes <= RAFT_ANSWER_MAX_BYTES else _ANSWER_FULL
+                self._answer_bytes += len(reply)
+                replies.append(reply)
+            elif is_bare and (count := _compiled.run_plain_sets(store.table, requests, len(replies)) - len(replies)):
+                replies += [OK] * count
+            else:
+                store.put(request[1], request[2])
+                if store.lapsed is not None:
+                    store.lapsed[request[1]] = 0
+                replies.append(OK)
+        return replies
+
+    def _run_one(self, request: list[bytes]) -> bytes:
+        entry = self._table.resolve(request) if request else None
+        if entry is None or not entry.logged or not entry.accepts(len(request)):
+            return _REFUSED
+        store = self._session.store
+        if store.lapsed is not None:
+            places = key_places(entry, request)
+            store.lapsed.update(dict.fromkeys([request[at] for at in places], 0))
+            if not places:
+                # It is for all keys, or says nowhere which they are.
+                store.lapsed = None
+        try:
+            reply = entry.function(self._session, request)
+        except CommandError as refusal:
+            return error(refusal.line)
+        except MemoryError:
+            # Other members may have had enough: this one must not go on with another state.
+            raise
+        except Exception as failure:  # noqa: BLE001 - one command's bug must not stop every member
+            self._report_failure(entry.name, failure)
+            return _INTERNAL_ERROR
+        return _REFUSED if reply is None else reply

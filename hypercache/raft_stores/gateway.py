@@ -1,0 +1,248 @@
+"""The way of clients' commands into the log: what comes in one turn of the reactor is one proposal, and one read round."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from twisted.logger import Logger
+
+from hypercache.errors import BusyError, MalformedMessageError, NotLeaderError, OutcomeUnknownError
+from hypercache.limits import (
+    RAFT_APPEND_MAX_BYTES,
+    RAFT_COMMAND_MAX_BYTES,
+    RAFT_EVICTION_BATCH_COUNT,
+    RAFT_GATHER_AGAIN_SECONDS,
+    RAFT_GATHER_BYTES,
+    RAFT_GATHER_SECONDS,
+)
+from hypercache.raft_stores.batches import batch_entry, decode_answer, encode_unit
+from hypercache.raft_stores.evictions import eviction
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping, Sequence
+
+    from twisted.internet.defer import Deferred
+    from twisted.python.failure import Failure
+
+    from hypercache.raft_stores.stores import RaftStores
+    from hypercache.resp.table import Command
+
+_log = Logger()
+
+NO_LEADER: Final = "CLUSTERDOWN no leader of the Raft group is known; try again"
+BUSY: Final = "BUSY too much waits for the Raft log already; try again later"
+UNKNOWN: Final = "UNKNOWN the write found no majority in time; it may or may not have happened"
+_BROKEN: Final = "ERR internal error, see the node's log"
+
+_Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
+"""How many replies it waits for, and what takes them."""
+
+_NOBODY: Final[_Writer] = (1, lambda replies: None)
+"""Who waits for an eviction."""
+
+_FIRST_WRITES: Final = frozenset(
+    (
+        "append", "bitfield", "bitop", "copy", "decr", "decrby", "del", "expire", "expireat", "flushall", "flushdb", "getdel",
+        "getex", "getset", "incr", "incrby", "incrbyfloat", "move", "mset", "msetnx", "persist", "pexpire", "pexpireat", "psetex",
+        "rename", "renamenx", "set", "setbit", "setex", "setnx", "setrange", "unlink",
+    )
+)  # fmt: skip
+"""The writes that every version runs that keeps stores of level raft; later ones know further (`Capability.TYPES`)."""
+
+
+class Log(Protocol):
+    """What the gateway needs of `hypercache.raft_driver.driver.Consensus`."""
+
+    def propose(self, data: bytes) -> Deferred[bytes]:
+        """Propose an entry; fires with its answer."""
+
+    def read(self) -> Deferred[None]:
+        """Fire when what this node has applied may be read."""
+
+    def turn(self) -> None:
+        """Do what is to be done for all that was proposed and is to be read: no more comes in this turn of the reactor."""
+
+
+class Gateway:
+    """Takes commands on stores of level raft to the log, and their answers back.
+
+    What waits for the log is bounded there (`BusyError`), and a connection has one run of commands out at most. While much is under
+    way already, a few small writes wait for more, `RAFT_GATHER_SECONDS` at most: a proposal costs every member as much as twenty
+    writes in one do, and clients that fall into small groups would stay there.
+
+    Writes to a store that has more than its bound take along what evicts as much. While such an entry is under way the next one
+    takes nothing along: it could not tell what is too much.
+    """
+
+    def __init__(self, log: Log, stores: RaftStores, clock: Any, all_can: Callable[[str], bool] = lambda name: True) -> None:
+        self._log = log
+        # Says whether every member can do something, the name of a `hypercache.wire.Capability`: one that cannot run a write would
+        # hold something else.
+        self.all_can = all_can
+        self.write_refusal: Callable[[], str] = str  # returns the error line to all writes; empty where they are taken
+        self._clock = clock
+        self._call: Any = None
+        self._units: list[bytes] = []
+        self._writers: list[_Writer] = []
+        self._size = self._runs = 0
+        # How many runs of commands are in the log and not answered; the end of the time for which others wait for more.
+        self._under_way = 0
+        self._held: Any = None
+        self._readers: list[Callable[[str | None], None]] = []
+        self._stores = stores
+        # By store: how many commands wait. Those for which something is about to go.
+        self._counts: dict[int, int] = {}
+        self._evicting: set[int] = set()
+        stores.open(lambda number: _StoreLog(self, number))
+
+    def write(
+        self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
+    ) -> None:
+        """Apply commands in this order, with nothing in between (`hypercache.resp.contracts.StoreLog.write`)."""
+        unit = encode_unit(store, resp, requests)
+        if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
+            self._propose()
+        self._units.append(unit)
+        self._runs += runs
+        self._writers.append((len(requests), done))
+        self._counts[store] = self._counts.get(store, 0) + len(requests)
+        self._size += len(unit)
+        if self._call is None:
+            self._call = self._clock.callLater(0, self._flush)
+
+    def read(self, done: Callable[[str | None], None]) -> None:
+        """Call ``done`` later: with None when this node may be read, else with the error line."""
+        self._readers.append(done)
+        if self._call is None:
+            self._call = self._clock.callLater(0, self._flush)
+
+    def _flush(self) -> None:
+        self._call = None
+        if self._units:
+            if self._suffices:
+                self._propose()
+            elif self._held is None:
+                self._held = self._clock.callLater(RAFT_GATHER_SECONDS, self._let_go)
+        if self._readers:
+            readers, self._readers = self._readers, []
+            self._log.read().addCallbacks(_let_read, _refuse_reads, callbackArgs=(readers,), errbackArgs=(readers,))
+        self._log.turn()
+
+    @property
+    def _suffices(self) -> bool:
+        """Whether what waits is worth a proposal, given what is under way."""
+        return 2 * self._runs >= self._under_way or self._size >= RAFT_GATHER_BYTES
+
+    def _let_go(self) -> None:
+        self._held = None
+        self._propose()
+        self._log.turn()
+
+    def _propose(self) -> None:
+        units, self._units = self._units, []
+        writers, self._writers = self._writers, []
+        counts, self._counts = self._counts, {}
+        runs, self._runs, self._size = self._runs, 0, 0
+        self._under_way += runs
+        if self._held is not None:
+            self._held.cancel()
+            self._held = None
+        evicted = self._evictions(counts)
+        answer = self._log.propose(batch_entry([*evicted.values(), *units]))
+        answer.addBoth(self._returned, runs, evicted, [_NOBODY] * len(evicted) + writers)
+
+    def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
+        """Return by store what has to go before so many commands run."""
+        evicted = {}
+        for number, store in self._stores.over_bound():
+            if number in counts and number not in self._evicting:
+                # Two for each that comes: what was too much before goes as well.
+                unit = eviction(number, store, max(RAFT_EVICTION_BATCH_COUNT, 2 * counts[number]))
+                if unit:
+                    evicted[number] = unit
+        self._evicting.update(evicted)
+        return evicted
+
+    def _returned(self, answer: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
+        self._under_way -= count
+        self._evicting.difference_update(evicted)
+        if self._held is not None and self._suffices:
+            # Not at once: who gets an answer now is likely to send the next write.
+            self._held.reset(RAFT_GATHER_AGAIN_SECONDS)
+        if isinstance(answer, bytes):
+            _answer(answer, writers)
+        else:
+            _tell(refusal_line(answer, UNKNOWN), [done for _, done in writers])
+
+
+class _StoreLog:
+    """One store's way into the log (`hypercache.resp.contracts.StoreLog`)."""
+
+    __slots__ = ("_gateway", "_number", "read")
+
+    def __init__(self, gateway: Gateway, number: int) -> None:
+        self._gateway = gateway
+        self._number = number
+        self.read = gateway.read
+
+    def refuses(self, entry: Command, request: list[bytes]) -> str | None:
+        """Refuse what is too large for an entry, and writes that other members may not know."""
+        writes = "write" in entry.flags
+        if writes and (refusal := self._gateway.write_refusal()):
+            return refusal
+        if sum(map(len, request)) > RAFT_COMMAND_MAX_BYTES:
+            return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
+        if writes and not entry.logged:
+            return f"ERR '{entry.name}' comes from a plug-in; it does not run on a store of level raft"
+        wanted = entry.wants(request) if entry.wants is not None else ""
+        if writes and entry.name not in _FIRST_WRITES:
+            wanted = wanted or "TYPES"
+        if wanted and not self._gateway.all_can(wanted):
+            return f"ERR '{entry.name}' runs on a store of level raft when all nodes of the cluster have this version"
+        return None
+
+    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
+        self._gateway.write(self._number, resp, requests, done, runs)
+
+
+def _answer(answer: bytes, writers: list[_Writer]) -> None:
+    try:
+        replies = decode_answer(answer)
+    except MalformedMessageError as fault:
+        _log.error("{fault}", fault=fault)
+        replies = []
+    if [len(each) for each in replies] != [count for count, _ in writers]:
+        _tell(_BROKEN, [done for _, done in writers])
+        return
+    for (_, done), unit in zip(writers, replies, strict=True):
+        try:
+            done(unit)
+        except Exception:  # noqa: BLE001 - one connection's bug must not leave the others without replies
+            _log.failure("cannot reply to a client")
+
+
+def _let_read(_: None, readers: list[Callable[[str | None], None]]) -> None:
+    _tell(None, readers)
+
+
+def _refuse_reads(failure: Failure, readers: list[Callable[[str | None], None]]) -> None:
+    _tell(refusal_line(failure, NO_LEADER), readers)
+
+
+def refusal_line(failure: Failure, otherwise: str) -> str:
+    """Return the error line for a proposal or a read that failed; ``otherwise`` where it is not known whether it happened."""
+    if failure.check(NotLeaderError):
+        return NO_LEADER
+    if failure.check(BusyError):
+        return BUSY
+    if not failure.check(OutcomeUnknownError):
+        _log.failure("a proposal or a read failed", failure)
+    return otherwise
+
+
+def _tell(outcome: str | None, everybody: Sequence[Callable[[Any], None]]) -> None:
+    for done in everybody:
+        try:
+            done(outcome)
+        except Exception:  # noqa: BLE001 - one connection's bug must not leave the others without replies
+            _log.failure("cannot reply to a client")

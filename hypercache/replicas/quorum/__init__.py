@@ -1,1 +1,0 @@
-"""Stores of level `quorum` at a node (docs/quorum.md)."""

@@ -1,0 +1,89 @@
+"""What the replies of a store of level `quorum` wait for: majorities, and a lease that runs after the value was taken."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.net.streams.fragments import transfer_seconds
+from hypercache.resp.placement import key_places
+from hypercache.resp.replies import error
+from hypercache.slots import slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.replication.quorum.contracts import QuorumNode
+    from hypercache.replication.quorum.primary import QuorumPrimary
+    from hypercache.resp import ServerContext
+    from hypercache.resp.table import Command
+
+    Call = Callable[[Command, list[bytes]], bytes]
+
+NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"
+_MAYBE: Final = "UNKNOWN this node's lease has ended meanwhile; the write may or may not have happened"
+
+
+_TOO_LARGE: Final = "ERR a value of a store of level quorum has at most {most} bytes: it travels in one message"
+
+
+class QuorumGuard:
+    """Holds the replies of one store (`hypercache.resp.contracts.Guard`).
+
+    Args:
+        patience: how long a reply may wait, seconds; with a second more for each MiB of the commands.
+    """
+
+    def __init__(self, node: QuorumNode, primary: QuorumPrimary, patience: float) -> None:
+        self._node = node
+        self._primary = primary
+        self._patience = patience
+
+    def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
+        """Hold the replies to commands that have just been run; ``done`` is called when they may go."""
+        node, primary = self._node, self._primary
+        if primary.store.dirty:
+            node.drain()
+        leased = node.holds_lease()
+        if leased and not primary.pending.count:
+            return False
+        wrote = any("write" in entry.flags for entry in entries)
+        if not leased:
+            if all(map(_names_no_key, entries, requests)):
+                # Nobody has made these wait for a lease, since they belong to no slot.
+                return False
+            node.call_later(done, _MAYBE if wrote else NO_LEASE)
+            return True
+        if not all(entry.has_keys for entry in entries):
+            # A command on data that names no key tells of all that there are.
+            return primary.hold(primary.pending.unsettled(), done, node.seconds() + self._patience, wrote=wrote)
+        # A long value takes its time to the replicas.
+        patience = self._patience + transfer_seconds(sum(sum(map(len, request)) for request in requests))
+        keys = [
+            (slot_of(request[at]), request[at])
+            for entry, request in zip(entries, requests, strict=True)
+            for at in key_places(entry, request)
+        ]
+        return primary.hold(keys, done, node.seconds() + patience, wrote=wrote)
+
+
+def _names_no_key(entry: Command, request: list[bytes]) -> bool:
+    """Say whether a command on keys is so malformed that none is found in it: it is answered with an error, and touches nothing."""
+    return entry.has_keys and not entry.runs_script and not key_places(entry, request)
+
+
+def bounded(server: ServerContext, call: Call, most: int) -> Call:
+    """Return what runs a command here, unless it would make a value that no message can hold.
+
+    ``most`` is the longest value, in bytes.
+    """
+
+    def within(entry: Command, request: list[bytes]) -> bytes:
+        if sum(map(len, request)) > most:
+            return error(_TOO_LARGE.format(most=most))
+        longest, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, most)
+        try:
+            return call(entry, request)
+        finally:
+            server.value_max_bytes = longest
+
+    return within

@@ -1,0 +1,75 @@
+"""How a primary brings its replicas in sync: it sends what they lack, and writes above what it does not know (docs/quorum.md)."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from hypercache.replication.quorum.feed import Told
+from hypercache.replication.quorum.model.takeover import SETTLED
+from hypercache.replication.quorum.records import answer_pull, stamps_of
+from hypercache.replication.sync.pulls import later
+from hypercache.slots import SLOTS
+from hypercache.wire.messages import LevelSlot, QuorumRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.replication.quorum.model.takeover import Epoch
+    from hypercache.replication.quorum.primary import QuorumPrimary
+    from hypercache.wire.messages import QuorumLevel, QuorumPull
+
+
+class Syncing:
+    """The answers of a primary to replicas that pull, until they hold them."""
+
+    def __init__(self, primary: QuorumPrimary) -> None:
+        self._primary = primary
+        # What a node must hold once it has taken an answer: by the answer's number.
+        self._rounds: OrderedDict[int, tuple[int, dict[int, Epoch], list[Told], frozenset[int]]] = OrderedDict()
+        self._number = 0
+
+    def lost(self, node_id: int) -> None:
+        """Forget what a node was sent that has started anew."""
+        self._rounds = OrderedDict((number, owed) for number, owed in self._rounds.items() if owed[0] != node_id)
+
+    def answer(self, node_id: int, message: QuorumPull) -> QuorumRecords:
+        """Send a replica what it lacks, and write above what it holds that is not known here."""
+        primary = self._primary
+        store = primary.store
+        pending: list[Told] = []
+        epochs: dict[int, Epoch] = {}
+
+        def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+            slot = asked.slot
+            epoch = primary.epochs.get(slot)
+            if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
+                return None
+            epochs[slot] = epoch
+            for key in later(theirs, stamps_of(store, theirs)):
+                primary.supersede(slot, epoch, key, theirs[key])
+            ours = stamps_of(store, store.slot_keys(slot))
+            pending.extend(Told(slot, key, stamp, epoch) for key, stamp in ours.items() if primary.pending.is_pending(slot, key))
+            return later(ours, theirs)
+
+        answered, records = answer_pull(store, message, owed)
+        slots = [LevelSlot(each.slot, epochs[each.slot].acting.epoch) for each in answered]
+        self._number += 1
+        confirming = frozenset(slot for slot in epochs if primary.comparing.is_confirming(slot, node_id))
+        self._rounds[self._number] = node_id, epochs, pending, confirming
+        if len(self._rounds) > SLOTS:
+            # Answers that were lost; whoever got none asks again.
+            self._rounds.popitem(last=False)
+        return QuorumRecords(self._number, tuple(slots), records)
+
+    def synced(self, node_id: int, message: QuorumLevel) -> None:
+        """Take note that a replica holds all of an answer."""
+        owed = self._rounds.pop(message.number, None)
+        if owed is None or owed[0] != node_id:
+            return
+        primary = self._primary
+        _, epochs, pending, confirming = owed
+        for epoch, slots in primary.in_step.sorted_still(epochs).items():
+            primary.heard(epoch, slots, lambda each: each.heard(node_id, each.acting.epoch))
+            primary.comparing.confirmed(confirming.intersection(slots), node_id)
+        primary.acknowledged(node_id, pending)

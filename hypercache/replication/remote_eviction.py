@@ -1,0 +1,99 @@
+"""Room at members whose memory is full: only a slot's primary evicts, so it does that for them too (consistency.md, rule 10)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.logger import Logger
+
+from hypercache.limits import REMOTE_EVICTION_MAX_COUNT, REMOTE_EVICTION_SLICE_COUNT
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.replication.stream.replicator import Ring
+    from hypercache.ring import View
+    from hypercache.store import Keyspace, Store
+
+_log = Logger()
+
+
+class RemoteEviction:
+    """Evicts as many records as members had no room for, of slots that they hold and this node is the primary of.
+
+    What the others are told of is a deletion like any other. It is on its way before what was refused is sent again.
+
+    Args:
+        replicas_of: returns how many nodes hold a slot of a store.
+
+    Attributes:
+        evicted: how many keys went.
+    """
+
+    def __init__(self, keyspace: Keyspace, ring: Ring, replicas_of: Callable[[Store], int]) -> None:
+        self.evicted = 0
+        self._keyspace = keyspace
+        self._ring = ring
+        self._replicas_of = replicas_of
+        # By member and store, how many keys are to go.
+        self._due: dict[tuple[int, str], int] = {}
+        # What follows from a view: by member and count of replicas, of which slots this node is the primary, and which of them the
+        # member holds. The same object each time: what a store has counted by it stays good.
+        self._view: View | None = None
+        self._shared: dict[tuple[int, int], tuple[bytes | bytearray, bytes]] = {}
+        self._reported: set[int] = set()
+
+    def want(self, node_id: int, store: str, count: int) -> None:
+        """Take note that a member had no room for so many records of a store."""
+        due = self._due.get((node_id, store), 0)
+        self._due[node_id, store] = min(due + count, REMOTE_EVICTION_MAX_COUNT)
+
+    def forget(self, node_id: int) -> None:
+        """Evict nothing more for a member: it is away."""
+        self._due = {which: due for which, due in self._due.items() if which[0] != node_id}
+
+    def work(self) -> set[int]:
+        """Evict a bounded number; return the members for which all is done that can be."""
+        left = REMOTE_EVICTION_SLICE_COUNT
+        relieved = set()
+        for (node_id, name), due in list(self._due.items()):
+            if left <= 0:
+                break
+            store = self._keyspace.stores.get(name)
+            wanted = min(due, left)
+            evicted = store.evict_among(self._shared_with(node_id, store), wanted) if store is not None else 0
+            left -= wanted
+            self.evicted += evicted
+            if evicted < wanted or due == wanted:
+                del self._due[node_id, name]
+                if evicted:
+                    relieved.add(node_id)
+            else:
+                self._due[node_id, name] = due - wanted
+            if node_id not in self._reported:
+                self._reported.add(node_id)
+                done = (
+                    "what it has no room for is evicted everywhere" if evicted else "it lacks copies, since nothing may be evicted"
+                )
+                _log.warn("the memory of node {id} is full: {done}", id=node_id, done=done)
+        return relieved
+
+    @property
+    def is_due(self) -> bool:
+        """Whether there is more to evict."""
+        return bool(self._due)
+
+    def _shared_with(self, node_id: int, store: Store) -> bytes:
+        """Return 1 for each slot that a member holds, or is about to, and this node is the primary of, else 0."""
+        view = self._ring.view
+        if view is not self._view:
+            self._view, self._shared = view, {}
+        count = self._replicas_of(store)
+        owned = view.owned_by(count) if store.owned is None else store.owned
+        known = self._shared.get((node_id, count))
+        if known is not None and known[0] is owned:
+            return known[1]
+        shared = (view.shared_with(node_id, count) & int.from_bytes(owned)).to_bytes(SLOTS)
+        self._shared[node_id, count] = owned, shared
+        return shared

@@ -1,0 +1,1 @@
+"""Replication stream: sends live changes to replicas."""

@@ -1,0 +1,179 @@
+"""A slot that passes from a node that lives to this one: nothing of it is served here before all that the other took is here.
+
+What members agree on reaches each at another moment. Until the old primary hears that it is one no longer it takes writes, and the
+last ones are on their way for a while after that. So the new one asks it whether all is told. The old one answers when it has heard
+of the same ring, and has sent every change (`hypercache.replication.sync.handover_source`); answers and changes travel in one
+order. That
+is enough for a slot that was compared with the old primary before (`CatchingUp`), and so for all that a plan moves: commands on
+these slots wait for a round trip. Others are compared, and served a part after another.
+
+It ends after `HANDOVER_MAX_SECONDS`: stores of level ``async`` go on without what a primary has that does not answer.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.logger import Logger
+
+from hypercache.errors import HyperCacheError
+from hypercache.limits import HANDOVER_MAX_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.ring import NOBODY
+from hypercache.slots import SLOTS, flags_of, slots_in
+from hypercache.wire import Extension, More
+from hypercache.wire.messages import HandoverRequest, HandoverResponse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from hypercache.errors import RequestError
+    from hypercache.replication.stream.replicator import Ring
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.sync.catch_up import CatchingUp
+    from hypercache.replication.sync.job import SyncJob
+    from hypercache.ring import View
+    from hypercache.wire import Message
+
+_log = Logger()
+_SLOTS_AT_ONCE: Final = 1024
+"""So many slots are compared before they are served."""
+
+
+class Handover:
+    """The slots that this node is the primary of by the ring, and does not serve yet.
+
+    Attributes:
+        waiting: 1 for each of these slots; None where there are none. It is never changed; each change makes another one.
+        changed: called when it is another one, unless that is about to be told by the ring.
+        taken: how many slots were taken over from others.
+        compared: how many of them had to be compared for that.
+        given_up: how many were served without an answer of the old primary.
+    """
+
+    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchingUp, *, clock: Any) -> None:
+        self.waiting: bytearray | None = None
+        self.changed: list[Callable[[], None]] = []
+        self.taken = 0
+        self.compared = 0
+        self.given_up = 0
+        self._ring = ring
+        self._anti_entropy = anti_entropy
+        self._catching_up = catching_up
+        self._clock = clock
+        # The old primary of each slot; when each of them is waited for no longer, and what is asked of it.
+        self._old: dict[int, int] = {}
+        self._limits: dict[int, Any] = {}
+        self._asked: dict[int, int] = {}
+        self._jobs: dict[int, SyncJob] = {}
+        self._retries: dict[int, Any] = {}
+        anti_entropy.awaited = lambda: int.from_bytes(self.waiting or b"")
+        ring.changed.append(self._ring_changed)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        """See which slots have come to this node, and from whom."""
+        own, there = new.own_id, new.live | new.syncing
+        before = len(self._old)
+        self._old = {slot: source for slot, source in self._old.items() if new.primaries[slot] == own and source in there}
+        asked = set()
+        came = int.from_bytes(new.owned) & ~int.from_bytes(old.owned)
+        for slot in slots_in(came):
+            was = old.primaries[slot]
+            if was != NOBODY and was in there:
+                self._old[slot] = was
+                asked.add(was)
+        if asked or len(self._old) != before:
+            self._tidy()
+        for source in asked:
+            self._begin(source)
+
+    def _slots_of(self, source: int) -> list[int]:
+        return [slot for slot, old in self._old.items() if old == source]
+
+    def _begin(self, source: int) -> None:
+        """Ask an old primary whether it has told all that it took."""
+        retry = self._retries.pop(source, None)
+        if retry is not None and retry.active():
+            retry.cancel()
+        # A slot may have gone back to it and come again: what was asked before counts no more.
+        self._asked.pop(source, None)
+        self._jobs.pop(source, None)
+        slots = self._slots_of(source)
+        if not slots:
+            return
+        if source not in self._limits:
+            self._limits[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source)
+        link = self._anti_entropy.replicator.link_to(source)
+        if link is None:
+            self._again(source)
+            return
+        extension = Extension(more=More(view=self._ring.view.version))
+        answered = partial(self._answered, source, slots)
+        try:
+            self._asked[source] = link.ask(HandoverRequest(), answered, timeout=HANDOVER_MAX_SECONDS, extension=extension)
+        except HyperCacheError:
+            self._again(source)
+
+    def _again(self, source: int) -> None:
+        if source not in self._retries and source in self._old.values():
+            self._retries[source] = self._clock.callLater(HANDOVER_RETRY_SECONDS, self._begin, source)
+
+    def _answered(self, source: int, slots: list[int], number: int, answer: Message | RequestError) -> None:
+        if self._asked.get(source) != number:
+            return
+        if not isinstance(answer, HandoverResponse):
+            self._again(source)
+            return
+        if answer.told:
+            self.taken += self._settle(source, slots_in(flags_of(slots) & self._catching_up.level_with(source)))
+        self._compare(source)
+
+    def _compare(self, source: int) -> None:
+        """Take what an old primary has of slots that were not compared before, some at a time."""
+        slots = self._slots_of(source)[:_SLOTS_AT_ONCE]
+        if slots and source not in self._jobs:
+            self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, urgent=True)
+
+    def _compared(self, job: SyncJob, in_sync: bool) -> None:
+        source = job.node_id
+        if self._jobs.get(source) is not job:
+            return
+        del self._jobs[source]
+        if not in_sync:
+            self._again(source)
+            return
+        count = self._settle(source, job.slots)
+        self.taken += count
+        self.compared += count
+        self._compare(source)
+
+    def _give_up(self, source: int) -> None:
+        """Serve without what an old primary may have."""
+        del self._limits[source]
+        count = self._settle(source, range(SLOTS))
+        self.given_up += count
+        _log.warn("node {id} did not hand over {count} slots in time: they are served as they are here", id=source, count=count)
+
+    def _settle(self, source: int, slots: Iterable[int]) -> int:
+        """Serve slots; return how many of them were waited for."""
+        settled = [slot for slot in slots if self._old.get(slot) == source]
+        for slot in settled:
+            del self._old[slot]
+        if settled:
+            self._tidy()
+            for told in self.changed:
+                told()
+        return len(settled)
+
+    def _tidy(self) -> None:
+        """Show what is waited for, and for nobody else."""
+        sources = set(self._old.values())
+        for timers in (self._limits, self._retries):
+            for source in timers.keys() - sources:
+                timer = timers.pop(source)
+                if timer.active():
+                    timer.cancel()
+        if not self._old:
+            self.waiting = None
+            return
+        self.waiting = bytearray(flags_of(self._old).to_bytes(SLOTS))

@@ -1,0 +1,274 @@
+"""The ACL family: users and their rights (`hypercache.resp.acl.users`)."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.errors import CommandError, ConfigurationError
+from hypercache.resp.acl.account import DEFAULT, NODE
+from hypercache.resp.acl.users import Change
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.metadata.categories import CATEGORIES
+from hypercache.resp.replies import OK, array, bulk, bulks, described, integer, nil, set_of, text
+from hypercache.resp.table import Command, CommandFunction, command, container
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.acl.rules import Selector, User
+    from hypercache.resp.session import Session
+
+_CHANGE: Final = "hypercache.users"
+_ADMIN: Final = "admin noscript loading stale"
+_FLAGS: Final = "noscript loading stale"
+_BITS_MAX: Final = 4096
+_SPACE: Final = re.compile(rb"[\s\0]")
+
+
+def _sub(name: str, arity: int, summary: str, flags: str = _ADMIN, since: str = "6.0.0") -> Callable[[CommandFunction], Command]:
+    return command(f"acl|{name}", arity, flags, summary, group="server", since=since)
+
+
+def _changing(name: str, summary: str, arity: int = -3) -> Callable[[CommandFunction], Command]:
+    """Declare a command that changes users: a member that minded none would let everybody do everything."""
+    return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", wants=lambda request: "USERS")
+
+
+def _check_count(args: list[bytes], most: int) -> None:
+    if len(args) > most:
+        shown = args[1].decode("utf-8", "surrogateescape")
+        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown}'. Try ACL HELP.")
+
+
+@_changing("setuser", "Creates and modifies an ACL user and its rules.")
+def setuser(session: Session, args: list[bytes]) -> bytes | None:
+    """Make a user, or change one: ``SETUSER name [rule …]``."""
+    if _SPACE.search(args[2]):
+        raise CommandError("ERR Usernames can't contain spaces or null characters")
+    try:
+        name = args[2].decode()
+    except UnicodeDecodeError:
+        raise CommandError("ERR Usernames must be UTF-8") from None
+    users = session.server.users
+    return users.change(session, lambda: Change(put=(users.changed(name, args[3:]),)))
+
+
+@_changing("deluser", "Deletes ACL users, and terminates their connections.")
+def deluser(session: Session, args: list[bytes]) -> bytes | None:
+    """Delete users; answer how many there were."""
+    users = session.server.users
+    names = dict.fromkeys(name.decode("utf-8", "replace") for name in args[2:])
+    if DEFAULT in names:
+        raise CommandError("ERR The 'default' user cannot be removed")
+    gone: list[str] = []
+
+    def make() -> Change:
+        gone[:] = [name for name in names if name in users.agreed]
+        return Change(drop=tuple(gone))
+
+    return users.change(session, make, lambda: integer(len(gone)))
+
+
+@_sub("getuser", 3, "Lists the ACL rules of a user.")
+def getuser(session: Session, args: list[bytes]) -> bytes:
+    account = session.server.users.get(args[2])
+    if account is None:
+        return nil(session.resp)
+    resp, user = session.resp, account.user
+    return described(
+        resp,
+        {
+            "flags": set_of(resp, [bulk(flag) for flag in user.flags()]),
+            "passwords": bulks(user.passwords),
+            **_described(user.root),
+            "selectors": array([described(resp, _described(selector)) for selector in user.selectors]),
+        },
+    )
+
+
+def _described(selector: Selector) -> dict[str, bytes]:
+    return {
+        "commands": bulk(selector.shown_commands()),
+        "keys": bulk(selector.shown_keys()),
+        "channels": bulk(selector.shown_channels()),
+    }
+
+
+def line_of(name: str, user: User) -> bytes:
+    """Return a user as a line of an ACL file."""
+    return b"user %b %b" % (name.encode(), user.shown())
+
+
+@_sub("list", 2, "Dumps the effective rules in ACL file format.")
+def list_(session: Session, args: list[bytes]) -> bytes:
+    return bulks([line_of(name, user) for name, user in session.server.users.all()])
+
+
+@_sub("users", 2, "Lists all ACL users.")
+def users(session: Session, args: list[bytes]) -> bytes:
+    return array([text(name) for name, _ in session.server.users.all()])
+
+
+@_sub("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS)
+def whoami(session: Session, args: list[bytes]) -> bytes:
+    return nil(session.resp) if session.account is NODE else text(session.account.name)
+
+
+@_sub("cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS)
+def cat(session: Session, args: list[bytes]) -> bytes:
+    """Answer the categories, or the commands of one."""
+    _check_count(args, 3)
+    if len(args) == 2:
+        return array([text(category) for category in CATEGORIES])
+    category = args[2].decode("utf-8", "surrogateescape")
+    if category.lower() not in CATEGORIES:
+        raise CommandError(f"ERR Unknown category '{category[:128]}'")
+    table = session.server.table.commands.values()
+    entries = [each for entry in table for each in (entry, *entry.subcommands.values())]
+    return array([text(each.name) for each in entries if category.lower() in each.categories])
+
+
+@_sub("genpass", -2, "Generates a pseudorandom, secure password that can be used to identify ACL users.", _FLAGS)
+def genpass(session: Session, args: list[bytes]) -> bytes:
+    """Answer a password: ``GENPASS [bits]``."""
+    _check_count(args, 3)
+    bits = parse_int(args[2]) if len(args) == 3 else 256
+    if not 0 < bits <= _BITS_MAX:
+        raise CommandError(
+            f"ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {_BITS_MAX}"
+        )
+    digits = (bits + 3) // 4
+    # The node's own luck is repeatable: too little for a password.
+    return bulk(secrets.token_hex((digits + 1) // 2)[:digits].encode())
+
+
+@_sub("log", -2, "Lists recent security events generated due to ACL rules.")
+def log(session: Session, args: list[bytes]) -> bytes:
+    """Answer what users of this node were refused: ``LOG [count|RESET]``."""
+    _check_count(args, 3)
+    denials = session.server.users.denials
+    if len(args) == 3 and args[2].upper() == b"RESET":
+        denials.clear()
+        return OK
+    count = parse_int(args[2]) if len(args) == 3 else 10
+    return denials.shown(session.resp, session.keyspace.now_ms, max(0, count))
+
+
+@_sub("dryrun", -4, "Simulates the execution of a command by a user, without executing the command.", since="7.0.0")
+def dryrun(session: Session, args: list[bytes]) -> bytes:
+    """Answer whether a user may run a command: ``DRYRUN name command [argument …]``."""
+    server, request = session.server, args[3:]
+    account = server.users.get(args[2])
+    if account is None:
+        raise CommandError(f"ERR User '{args[2].decode('utf-8', 'surrogateescape')}' not found")
+    entry = server.table.resolve(request)
+    if entry is None:
+        raise CommandError(f"ERR Command '{request[0].decode('utf-8', 'surrogateescape')}' not found")
+    if not entry.accepts(len(request)):
+        raise CommandError(f"ERR wrong number of arguments for '{entry.name}' command")
+    denial = None if account.rights is None else account.rights.denial(entry, request)
+    refusal = "" if denial is None else denial.dry()
+    return text(refusal) if refusal else OK
+
+
+_NO_FILE: Final = (
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command "
+    "and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis "
+    "configuration."
+)
+
+
+@_changing("load", "Reloads the rules from the configured ACL file.", 2)
+def load(session: Session, args: list[bytes]) -> bytes | None:
+    """Have the users be those of the file of this node's settings, at all nodes."""
+    users = session.server.users
+    if users.file is None:
+        raise CommandError(_NO_FILE)
+    try:
+        found = users.file.read(users.catalogue)
+    except ConfigurationError as fault:
+        raise CommandError(f"ERR {fault}; the users stay as they were") from None
+    return users.change(session, lambda: users.replaced(found))
+
+
+@_sub("save", 2, "Saves the effective ACL rules in the configured ACL file.")
+def save(session: Session, args: list[bytes]) -> bytes:
+    """Write the users into the file of this node's settings."""
+    users = session.server.users
+    if users.file is None:
+        raise CommandError(_NO_FILE)
+    try:
+        users.file.write([line_of(name, user) for name, user in users.all()])
+    except ConfigurationError as fault:
+        raise CommandError(f"ERR {fault}") from None
+    return OK
+
+
+def change_request(change: Change) -> list[bytes]:
+    """Return the request that has a change of users agreed on for another node."""
+    return [_CHANGE.encode(), msgspec.msgpack.encode(change)]
+
+
+_command = partial(command, group="server")
+
+
+@_command(
+    _CHANGE, 2, _ADMIN, "Changes users, for another node.", between_nodes=True, cluster_wide=True, wants=lambda request: "USERS"
+)
+def change_users(session: Session, args: list[bytes]) -> None:
+    """Have a change agreed on, unless another one came before."""
+    keeper = session.server.users.keeper
+    if keeper is None:
+        raise CommandError("ERR this node takes no part in the Raft group, which keeps the users")
+    try:
+        change = msgspec.msgpack.decode(args[1], type=Change)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        raise CommandError("ERR that is no change of users") from None
+    session.later = partial(keeper.change, change, _is_stale)
+
+
+def _is_stale() -> Change:
+    raise CommandError("STALE another change of a user came before")
+
+
+acl = container(
+    "acl",
+    "A container for Access List Control commands.",
+    (setuser, deluser, getuser, list_, users, whoami, cat, genpass, log, dryrun, load, save),
+    group="server",
+    since="6.0.0",
+    cluster_wide=True,
+    usage=(
+        "CAT [<category>]",
+        "    List all commands that belong to <category>, or all command categories",
+        "    when no category is specified.",
+        "DELUSER <username> [<username> ...]",
+        "    Delete a list of users.",
+        "DRYRUN <username> <command> [<arg> ...]",
+        "    Returns whether the user can execute the given command without executing the command.",
+        "GETUSER <username>",
+        "    Get the user's details.",
+        "GENPASS [<bits>]",
+        "    Generate a secure 256-bit user password. The optional `bits` argument can",
+        "    be used to specify a different size.",
+        "LIST",
+        "    Show users details in config file format.",
+        "LOAD",
+        "    Reload users from the ACL file.",
+        "LOG [<count> | RESET]",
+        "    Show the ACL log entries.",
+        "SAVE",
+        "    Save the current config to the ACL file.",
+        "SETUSER <username> <attribute> [<attribute> ...]",
+        "    Create or modify a user with the specified attributes.",
+        "USERS",
+        "    List all the registered usernames.",
+        "WHOAMI",
+        "    Return the current connection username.",
+    ),
+)

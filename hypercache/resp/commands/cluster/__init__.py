@@ -1,0 +1,1 @@
+"""Cluster commands: CLUSTER, WAIT, and the management of nodes and stores."""

@@ -1,0 +1,1 @@
+"""Generic commands, which work on keys of any type."""

@@ -1,0 +1,85 @@
+"""DUMP and RESTORE: values as Redis has them in its files."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from hypercache.core import COMPILED
+from hypercache.errors import CommandError, MalformedMessageError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.keys.keys import look_up
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import OK, bulk, nil
+from hypercache.resp.table import Needs, command
+from hypercache.values.rdb import dump, has_deadlines, is_sound, restore
+
+if COMPILED:
+    from hypercache.core._compiled import crc64 as crc64
+else:
+    from hypercache.values.crc64 import crc64 as crc64
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+
+_command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
+
+
+@_command("dump", 2, "readonly", "Returns a serialized representation of the value stored at a key.")
+def dump_(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1])
+    return nil(session.resp) if value is None else bulk(dump(value, crc64))
+
+
+@_command(
+    "restore",
+    -4,
+    "write denyoom",
+    "Creates a key from the serialized representation of a value.",
+    belongs="keyspace dangerous",
+    access="OW update",
+    needs=Needs.KEY,
+    wants=lambda request: "FIELDS" if has_deadlines(request[3]) else "",
+)
+def restore_(session: Session, args: list[bytes]) -> bytes:
+    """Set a dumped value: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""
+    store = session.store
+    replaces = absolute = False
+    given: dict[bytes, int] = {}
+    at = 4
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"REPLACE":
+            replaces = True
+        elif option == b"ABSTTL":
+            absolute = True
+        elif option in (b"IDLETIME", b"FREQ") and at + 1 < len(args) and given.keys() <= {option}:
+            at += 1
+            given[option] = number = parse_int(args[at])
+            if number < 0 or (option == b"FREQ" and number > 255):
+                bounds = ">= 0" if option == b"IDLETIME" else ">= 0 and <= 255"
+                raise CommandError(f"ERR Invalid {option.decode()} value, must be {bounds}")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    if not replaces and store.contains(args[1]):
+        raise CommandError("BUSYKEY Target key name already exists.")
+    lifetime = parse_int(args[2])
+    if lifetime < 0:
+        raise CommandError("ERR Invalid TTL value, must be >= 0")
+    if not is_sound(args[3], crc64):
+        raise CommandError("ERR DUMP payload version or checksum are wrong")
+    try:
+        value = restore(args[3])
+    except MalformedMessageError:
+        raise CommandError("ERR Bad data format") from None
+    deadline = lifetime if absolute or not lifetime else lifetime + store.now_ms
+    if deadline and deadline <= store.now_ms:
+        if store.delete(args[1]):
+            notify(session, "g", "del", args[1])
+        return OK
+    store.put(args[1], value, deadline)
+    store.set_use(args[1], idle_seconds=given.get(b"IDLETIME"), frequency=given.get(b"FREQ"))
+    notify(session, "g", "restore", args[1])
+    return OK

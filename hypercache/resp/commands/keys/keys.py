@@ -1,0 +1,276 @@
+"""The keys family, whatever a key holds."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int32
+from hypercache.resp.placement import added
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import OK, ONE, ZERO, integer, nil, simple, text
+from hypercache.resp.table import Needs, command, container
+from hypercache.values import type_of
+
+if TYPE_CHECKING:
+    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "generic"
+_SMALL_NUMBER: Final = re.compile(rb"0|[1-9][0-9]{0,3}")
+_SHARED_COUNT: Final = (1 << 31) - 1
+_LFU_REFUSAL: Final = (
+    "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between "
+    "policies at runtime LRU and LFU data will take some time to adjust."
+)
+_IDLE_REFUSAL: Final = (
+    "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at "
+    "runtime LRU and LFU data will take some time to adjust."
+)
+
+
+def look_up(session: Session, key: bytes) -> bytes | None:
+    """Return a value without counting the key as used; the look-up itself counts as a hit or a miss, as Redis has it."""
+    store = session.store
+    value = store.peek(key)
+    if value is None:
+        store.misses += 1
+    else:
+        store.hits += 1
+    return value
+
+
+def _delete(session: Session, key: bytes) -> bool:
+    deleted = session.store.delete(key)
+    if deleted:
+        notify(session, "g", "del", key)
+    return deleted
+
+
+_command = partial(command, group=_GROUP)
+
+
+@_command("del", -2, "write", "Deletes one or more keys.", keys=(1, -1, 1), access="RM delete", needs=Needs.KEY, joiner=added)
+def del_(session: Session, args: list[bytes]) -> bytes:
+    return integer(sum([_delete(session, key) for key in args[1:]]))
+
+
+@_command(
+    "unlink",
+    -2,
+    "write fast",
+    "Asynchronously deletes one or more keys.",
+    keys=(1, -1, 1),
+    since="4.0.0",
+    access="RM delete",
+    needs=Needs.KEY,
+    joiner=added,
+)
+def unlink(session: Session, args: list[bytes]) -> bytes:
+    """Do as DEL: a value here is one object, and freeing it takes no time worth deferring."""
+    return integer(sum([_delete(session, key) for key in args[1:]]))
+
+
+@_command(
+    "exists",
+    -2,
+    "readonly fast",
+    "Determines whether one or more keys exist.",
+    keys=(1, -1, 1),
+    access="RO",
+    needs=Needs.KEY,
+    joiner=added,
+)
+def exists(session: Session, args: list[bytes]) -> bytes:
+    """Answer how many of the keys there are; one named twice counts twice."""
+    store = session.store
+    contains = store.contains
+    found = sum([contains(key) for key in args[1:]])
+    store.hits += found
+    store.misses += len(args) - 1 - found
+    return integer(found)
+
+
+@_command("type", 2, "readonly fast", "Determines the type of value stored at a key.", keys=(1, 1, 1), access="RO", needs=Needs.KEY)
+def type_(session: Session, args: list[bytes]) -> bytes:
+    """Answer the name of the type, ``none`` where there is no value."""
+    value = look_up(session, args[1])
+    return simple(b"none" if value is None else type_of(value).name.encode())
+
+
+@_command(
+    "touch",
+    -2,
+    "readonly fast",
+    "Updates the last access time of keys.",
+    keys=(1, -1, 1),
+    since="3.2.1",
+    access="RO",
+    needs=Needs.KEY,
+    joiner=added,
+)
+def touch(session: Session, args: list[bytes]) -> bytes:
+    """Count the keys as used; answer how many there are."""
+    get = session.store.get
+    return integer(sum([get(key) is not None for key in args[1:]]))
+
+
+def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: bytes, name: str) -> None:
+    """Put a record under another key, deadline and all, and delete it under its own; ``name`` is what events call that."""
+    value = store.peek(source)
+    assert value is not None
+    target_store.put(target, value, store.deadline(source) or 0)
+    store.delete(source)
+    if store.events is not None:
+        store.events.happened(store, "g", f"{name}_from", source)
+        store.events.happened(target_store, "g", f"{name}_to", target)
+
+
+@_command(
+    "rename", 3, "write", "Renames a key and overwrites the destination.", keys=(1, 2, 1), access="RW access delete, OW update"
+)
+def rename(session: Session, args: list[bytes]) -> bytes:
+    """Move a record to another key, over what is there."""
+    if not session.store.contains(args[1]):
+        raise CommandError("ERR no such key")
+    if args[1] != args[2]:
+        _move(session.store, args[1], session.store, args[2], "rename")
+    return OK
+
+
+@_command(
+    "renamenx",
+    3,
+    "write fast",
+    "Renames a key only when the target key name doesn't exist.",
+    keys=(1, 2, 1),
+    access="RW access delete, OW insert",
+)
+def renamenx(session: Session, args: list[bytes]) -> bytes:
+    """Move a record to another key that does not exist yet."""
+    if not session.store.contains(args[1]):
+        raise CommandError("ERR no such key")
+    if session.store.contains(args[2]):
+        return ZERO
+    _move(session.store, args[1], session.store, args[2], "rename")
+    return ONE
+
+
+def _numbered_store(session: Session, argument: bytes) -> StoreLike:
+    store = session.keyspace.by_index(parse_int32(argument))
+    if store is None:
+        raise CommandError("ERR DB index is out of range")
+    return store
+
+
+@_command(
+    "copy",
+    -3,
+    "write denyoom",
+    "Copies the value of a key to a new key.",
+    keys=(1, 2, 1),
+    since="6.2.0",
+    access="RO access, OW update",
+)
+def copy(session: Session, args: list[bytes]) -> bytes:
+    """Copy a record: ``COPY source destination [DB number] [REPLACE]``."""
+    target_store = session.store
+    replace = False
+    at = 3
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"REPLACE":
+            replace = True
+        elif option == b"DB" and at + 1 < len(args):
+            at += 1
+            target_store = _numbered_store(session, args[at])
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    if target_store is session.store and args[1] == args[2]:
+        raise CommandError("ERR source and destination objects are the same")
+    value = session.store.get(args[1])
+    if value is None or (target_store.contains(args[2]) and not replace):
+        return ZERO
+    target_store.put(args[2], type_of(value).copy(value), session.store.deadline(args[1]) or 0)
+    if session.store.events is not None:
+        session.store.events.happened(target_store, "g", "copy_to", args[2])
+    return ONE
+
+
+@_command("move", 3, "write fast", "Moves a key to another database.", keys=(1, 1, 1))
+def move(session: Session, args: list[bytes]) -> bytes:
+    """Move a record to another numbered store, where the key is free."""
+    target = _numbered_store(session, args[2])
+    if target is session.store:
+        raise CommandError("ERR source and destination objects are the same")
+    if not session.store.contains(args[1]) or target.contains(args[1]):
+        return ZERO
+    _move(session.store, args[1], target, args[1], "move")
+    return ONE
+
+
+_object = partial(command, group=_GROUP, keys=(2, 2, 1), since="2.2.3", access="RO", needs=Needs.KEY)
+
+
+@_object("object|encoding", 3, "readonly", "Returns the internal encoding of a value.")
+def object_encoding(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[2])
+    return nil(session.resp) if value is None else text(type_of(value).encoding(value, session.server.packing))
+
+
+@_object("object|freq", 3, "readonly", "Returns the logarithmic access frequency counter.", since="4.0.0")
+def object_freq(session: Session, args: list[bytes]) -> bytes:
+    """Answer the use counter, kept under an LFU policy alone."""
+    if look_up(session, args[2]) is None:
+        return nil(session.resp)
+    frequency = session.store.frequency(args[2])
+    if frequency is None:
+        raise CommandError(_LFU_REFUSAL)
+    return integer(frequency)
+
+
+@_object("object|idletime", 3, "readonly", "Returns the time since the last access.")
+def object_idletime(session: Session, args: list[bytes]) -> bytes:
+    if look_up(session, args[2]) is None:
+        return nil(session.resp)
+    if session.store.frequency(args[2]) is not None:
+        raise CommandError(_IDLE_REFUSAL)
+    return integer(session.store.idle_seconds(args[2]) or 0)
+
+
+@_object("object|refcount", 3, "readonly", "Returns the reference count of a value.")
+def object_refcount(session: Session, args: list[bytes]) -> bytes:
+    """Answer as Redis does, which has small numbers once for all keys, unless eviction goes by the use of each."""
+    value = look_up(session, args[2])
+    if value is None:
+        return nil(session.resp)
+    keyspace = session.keyspace
+    by_use = keyspace.maxmemory and session.server.parameters.all()["maxmemory-policy"].read().endswith(("lru", "lfu"))
+    return integer(_SHARED_COUNT) if type(value) is bytes and _SMALL_NUMBER.fullmatch(value) and not by_use else ONE
+
+
+object_ = container(
+    "object",
+    "A container for object introspection commands.",
+    (object_encoding, object_freq, object_idletime, object_refcount),
+    group=_GROUP,
+    since="2.2.3",
+    usage=(
+        "ENCODING <key>",
+        "    Return the kind of internal representation used in order to store the value",
+        "    associated with a <key>.",
+        "FREQ <key>",
+        "    Return the access frequency index of the <key>. The returned integer is",
+        "    proportional to the logarithm of the recent access frequency of the key.",
+        "IDLETIME <key>",
+        "    Return the idle time of the <key>, that is the approximated number of",
+        "    seconds elapsed since the last access to the key.",
+        "REFCOUNT <key>",
+        "    Return the number of references of the value associated with the specified",
+        "    <key>.",
+    ),
+    usage_since="6.2.0",
+)

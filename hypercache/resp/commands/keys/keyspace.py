@@ -1,0 +1,230 @@
+"""Commands on all keys of a store: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
+
+Where other nodes have keys too, the functions of the first four do not run: every node is asked of its own share, and their
+``shares`` say of what, and what is made of the answers (`hypercache.routing.scatter_gather`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.levels import ASYNC, QUORUM
+from hypercache.limits import SHARE_KEYS_COUNT
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_cursor, parse_int
+from hypercache.resp.array_reply import Listing
+from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
+from hypercache.resp.execution.incremental import whole
+from hypercache.resp.glob import Glob
+from hypercache.resp.replies import OK, Pieces, array, bulk, bulk_or_nil, integer
+from hypercache.resp.reply_scanner import elements
+from hypercache.resp.table import Shares, Walk, command
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "generic"
+_STEP_KEYS_COUNT: Final = 512
+_NOT_ALONE: Final = (
+    "ERR SWAPDB is not allowed in cluster mode: only a node by itself exchanges stores, those of level async that nothing is behind"
+)
+
+
+def _all(replies: list[bytes]) -> list[bytes]:
+    return [key for reply in replies for key in elements(reply)]
+
+
+def _random_shares(session: Session, args: list[bytes]) -> Shares:
+    def any_of(replies: list[bytes]) -> bytes:
+        found = [reply for reply in replies if reply.startswith(b"$") and not reply.startswith(b"$-")]
+        return session.server.rng.choice(found) if found else replies[0]
+
+    return Shares(share_random, [], any_of)
+
+
+_command = partial(command, group="server", belongs="keyspace dangerous")
+
+
+@_command(
+    "randomkey", 1, "readonly", "Returns a random key name from the database.", group=_GROUP, belongs="", shares=_random_shares
+)
+def randomkey(session: Session, args: list[bytes]) -> bytes:
+    return bulk_or_nil(session.resp, session.store.random_key())
+
+
+def _key_shares(session: Session, args: list[bytes]) -> Shares:
+    """Ask for the keys of so many slots at a time that no node is busy with it for long."""
+    found = Listing()
+
+    def ask(first: int, width: int) -> Shares:
+        end = min(first + width, SLOTS)
+
+        def joined(replies: list[bytes]) -> bytes | Pieces | Shares:
+            for reply in replies:
+                found.add_reply(reply)
+            return found.reply() if end == SLOTS else ask(end, width)
+
+        return Shares(share_keys, [b"%d" % first, b"%d" % end, args[1]], joined)
+
+    def counted(replies: list[bytes]) -> Shares:
+        return ask(0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
+
+    return Shares(share_count, [], counted)
+
+
+def _walk_keys(session: Session, args: list[bytes]) -> Walk:
+    """List the keys that match, some slots at a time."""
+    store, pattern = session.store, Glob(args[1])
+    found = Listing()
+    cursor = 0
+    while True:
+        cursor, some = store.scan(cursor, _STEP_KEYS_COUNT, pattern)
+        found.add(some)
+        if not cursor:
+            return found.reply()
+        yield None
+
+
+@_command("keys", 2, "readonly", "Returns all key names that match a pattern.", group=_GROUP, shares=_key_shares, steps=_walk_keys)
+def keys(session: Session, args: list[bytes]) -> bytes:
+    return whole(_walk_keys(session, args))
+
+
+def _parse_scan(args: list[bytes]) -> tuple[int, int, bytes, list[bytes]]:
+    """Return cursor, count, pattern and type of ``SCAN cursor [MATCH …] [COUNT …] [TYPE …]``. Raises CommandError for others."""
+    cursor = parse_cursor(args[1])
+    count, pattern = 10, b"*"
+    kind: list[bytes] = []
+    for at in range(2, len(args), 2):
+        name = args[at].upper()
+        if at + 1 == len(args):
+            raise CommandError(SYNTAX_ERROR)
+        value = args[at + 1]
+        if name == b"COUNT":
+            count = parse_int(value)
+            if count < 1:
+                raise CommandError(SYNTAX_ERROR)
+        elif name == b"MATCH":
+            pattern = value
+        elif name == b"TYPE":
+            kind = [value]
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    return cursor, count, pattern, kind
+
+
+def _scan_shares(session: Session, args: list[bytes]) -> Shares:
+    """Ask for the keys of the next slots: a key never changes its slot, so one that stays is returned once."""
+    cursor, count, pattern, kind = _parse_scan(args)
+    first = min(cursor, SLOTS)
+    densities, whose = session.server.keys_per_slot, (session.store.name, session.clustered)
+
+    def ask() -> Shares:
+        width = min(max(1, round(min(count, SHARE_KEYS_COUNT) / densities[whose])), SLOTS - first)
+        end = first + width
+
+        def scanned(replies: list[bytes]) -> bytes:
+            found = _all(replies)
+            # There may be many more by now than when they were counted.
+            densities[whose] = max(densities[whose], len(found) / max(1, width))
+            return array([bulk(b"%d" % (end % SLOTS)), array(found)])
+
+        return Shares(share_keys, [b"%d" % first, b"%d" % end, pattern, *kind], scanned)
+
+    def counted(replies: list[bytes]) -> Shares:
+        densities[whose] = max(1, _sum(replies)) / SLOTS
+        return ask()
+
+    return ask() if cursor and whose in densities else Shares(share_count, [], counted)
+
+
+def _walk_scan(session: Session, args: list[bytes]) -> Walk:
+    """Look at as many keys as asked for, some slots at a time."""
+    cursor, count, pattern, kind = _parse_scan(args)
+    matcher = Glob(pattern)
+    found = Listing()
+    while True:
+        cursor, some = session.store.scan(cursor, min(count, _STEP_KEYS_COUNT))
+        count -= len(some)
+        if not matcher.matches_all:
+            some = list(filter(matcher.matches, some))
+        found.add(keys_of_type(session.store, some, kind[0]) if kind else some)
+        if not cursor or count <= 0:
+            return found.reply(array([bulk(b"%d" % cursor), b""]))
+        yield None
+
+
+@_command(
+    "scan",
+    -2,
+    "readonly",
+    "Iterates over the key names in the database.",
+    group=_GROUP,
+    since="2.8.0",
+    belongs="",
+    shares=_scan_shares,
+    steps=_walk_scan,
+)
+def scan(session: Session, args: list[bytes]) -> bytes:
+    return whole(_walk_scan(session, args))
+
+
+def _sum(replies: list[bytes]) -> int:
+    return sum(int(reply[1:-2]) for reply in replies)
+
+
+def _size_shares(session: Session, args: list[bytes]) -> Shares:
+    return Shares(share_count, [], lambda replies: integer(_sum(replies)))
+
+
+@_command("dbsize", 1, "readonly fast", "Returns the number of keys in the database.", belongs="keyspace", shares=_size_shares)
+def dbsize(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(session.store))
+
+
+def check_flush(args: list[bytes]) -> None:
+    """Refuse what FLUSHDB and FLUSHALL do not take. Raises CommandError where the arguments are others than ASYNC or SYNC."""
+    # Both ways are the same here: emptying takes no time, and the memory comes back in the background.
+    if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
+        raise CommandError(SYNTAX_ERROR)
+
+
+@_command("flushdb", -1, "write", "Removes all keys from the current database.", flushes="store")
+def flushdb(session: Session, args: list[bytes]) -> bytes:
+    check_flush(args)
+    session.store.flush()
+    return OK
+
+
+@_command("flushall", -1, "write", "Removes all keys from all databases.", flushes="all")
+def flushall(session: Session, args: list[bytes]) -> bytes:
+    """Empty every store that is not kept in a log; in one that is, that one."""
+    check_flush(args)
+    for store in session.keyspace.all_stores():
+        if (store.log is None or store is session.store) and store.level != QUORUM:
+            store.flush()
+    session.keyspace.empty_aside()
+    return OK
+
+
+@_command("swapdb", 3, "write fast", "Swaps two databases.", since="4.0.0")
+def swapdb(session: Session, args: list[bytes]) -> bytes:
+    """Exchange what is in two stores, while this node is by itself: others could not do it at the same moment."""
+    keyspace, router = session.keyspace, session.server.router
+    if session.clustered or (router is not None and (router.relays or not keyspace.alone)):
+        raise CommandError(_NOT_ALONE)
+    first, second = (
+        parse_int(number, f"invalid {which} DB index") for number, which in zip(args[1:], ("first", "second"), strict=True)
+    )
+    one, other = keyspace.by_index(first), keyspace.by_index(second)
+    if one is None or other is None:
+        raise CommandError("ERR DB index is out of range")
+    if any(store.level != ASYNC or store.source is not None for store in (one, other)):
+        raise CommandError(_NOT_ALONE)
+    if one is not other:
+        one.exchange(other)
+        if session.server.waiting is not None:
+            session.server.waiting.look_at(one, other)
+    return OK

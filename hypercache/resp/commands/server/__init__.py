@@ -1,0 +1,1 @@
+"""Connection, transaction and server commands."""

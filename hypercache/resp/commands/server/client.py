@@ -1,0 +1,348 @@
+"""The CLIENT family."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp import session as modes
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
+from hypercache.resp.pubsub.tracking_commands import (
+    client_caching,
+    client_command,
+    client_getredir,
+    client_tracking,
+    client_trackinginfo,
+    redirect_of,
+)
+from hypercache.resp.replies import OK, ONE, ZERO, bulk, error, integer, nil, request_parts, verbatim
+from hypercache.resp.table import container
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from hypercache.resp.contracts import Client
+    from hypercache.resp.session import Session
+
+_HELP: Final = (
+    "CACHING (YES|NO)",
+    "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
+    "GETNAME",
+    "    Return the name of the current connection.",
+    "GETREDIR",
+    "    Return the client ID we are redirecting to when tracking is enabled.",
+    "ID",
+    "    Return the ID of the current connection.",
+    "INFO",
+    "    Return information about the current client connection.",
+    "KILL <ip:port>",
+    "    Kill connection made from <ip:port>.",
+    "KILL <option> <value> [<option> <value> [...]]",
+    "    Kill connections. Options are:",
+    "    * ADDR (<ip:port>|<unixsocket>:0)",
+    "    * LADDR (<ip:port>|<unixsocket>:0)",
+    "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
+    "    * USER <username>",
+    "    * SKIPME (YES|NO)",
+    "    * ID <client-id>",
+    "    * MAXAGE <seconds>",
+    "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <client-id> ...]",
+    "    Return information about client connections.",
+    "NO-EVICT (ON|OFF)",
+    "    Accepted; no client is ever evicted here.",
+    "NO-TOUCH (ON|OFF)",
+    "    Whether commands of this client count as uses of a key.",
+    "PAUSE <timeout> [WRITE|ALL]",
+    "    Suspend all, or just write, clients for <timeout> milliseconds.",
+    "REPLY (ON|OFF|SKIP)",
+    "    Control the replies sent to the current connection.",
+    "SETINFO (LIB-NAME|LIB-VER) <value>",
+    "    Name the client library.",
+    "SETNAME <name>",
+    "    Assign the name <name> to the current connection.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
+    "         [OPTIN] [OPTOUT] [NOLOOP]",
+    "    Control server assisted client side caching.",
+    "TRACKINGINFO",
+    "    Report tracking status for the current connection.",
+    "UNPAUSE",
+    "    Stop the current client pause, resuming traffic.",
+)
+_TYPES: Final = frozenset((b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB"))
+_FLAGS: Final = "noscript loading stale"
+_ADMIN: Final = f"admin {_FLAGS}"
+
+
+def check_name(name: bytes) -> None:
+    """Raise CommandError for a client name with spaces, line breaks or other characters that would break CLIENT LIST."""
+    if any(not 0x21 <= byte <= 0x7E for byte in name):
+        raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
+
+
+def _flags(session: Session) -> str:
+    """Return what CLIENT LIST says of a client by letters."""
+    tracking = session.tracking
+    return (
+        "O" * (session in session.server.observed.monitors)
+        + "P" * bool(session.channels)
+        + "x" * (session.transaction is not None)
+        + "b" * (session.blocked is not None)
+        + "r" * session.readonly
+        + ("" if tracking is None else "t" + "R" * tracking.broken + "B" * (tracking.mode == "bcast"))
+        + "e" * session.no_evict
+        + "T" * session.no_touch
+    ) or "N"
+
+
+def _kind(session: Session) -> bytes:
+    """Return the type of a client, as CLIENT LIST and KILL take it."""
+    return b"PUBSUB" if session.channels else b"NORMAL"
+
+
+def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
+    """Return a client's line of CLIENT LIST; ``asked`` is the command with which it asks for that, if it does."""
+    session = client.session
+    now = session.keyspace.now_ms
+    door = client.describe()
+    listens = session.listens
+    return (
+        f"id={session.client_id} addr={door['addr']} laddr={door['laddr']} fd={door['fd']} name={session.name.decode()} "
+        f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={_flags(session)} "
+        f"db={session.keyspace.index_of(session.store)} sub={listens[CHANNEL]} psub={listens[PATTERN]} ssub={listens[SHARD]} "
+        f"multi={-1 if session.transaction is None else len(session.transaction.queued)} "
+        f"qbuf={sum(map(len, request_parts(asked))) if asked else door['qbuf']} "
+        "qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 "
+        f"oll={door['oll']} omem={door['omem']} tot-mem={door['tot-mem']} events={door['events']} cmd={session.last_command} "
+        f"user={session.account.name} redir={redirect_of(session)} resp={session.resp} "
+        f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()}\n"
+    )
+
+
+@client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0")
+def client_id(session: Session, args: list[bytes]) -> bytes:
+    return integer(session.client_id)
+
+
+@client_command("getname", 2, "Returns the name of the connection.", "2.6.9")
+def client_getname(session: Session, args: list[bytes]) -> bytes:
+    return bulk(session.name) if session.name else nil(session.resp)
+
+
+@client_command("setname", 3, "Sets the connection name.", "2.6.9")
+def client_setname(session: Session, args: list[bytes]) -> bytes:
+    check_name(args[2])
+    session.name = args[2]
+    return OK
+
+
+@client_command("setinfo", 4, "Sets information specific to the client or connection.", "7.2.0")
+def client_setinfo(session: Session, args: list[bytes]) -> bytes:
+    attribute = args[2].upper()
+    if any(not 0x21 <= byte <= 0x7E for byte in args[3]):
+        raise CommandError(f"ERR {args[2].decode(errors='replace').lower()} cannot contain spaces, newlines or special characters.")
+    if attribute == b"LIB-NAME":
+        session.library_name = args[3]
+    elif attribute == b"LIB-VER":
+        session.library_version = args[3]
+    else:
+        raise CommandError(f"ERR Unrecognized option '{args[2].decode(errors='replace')}'")
+    return OK
+
+
+@client_command("info", 2, "Returns information about the connection.", "6.2.0")
+def client_info(session: Session, args: list[bytes]) -> bytes:
+    client = session.server.clients.get(session.client_id)
+    return verbatim(session.resp, describe(client, args) if client is not None and client.session is session else "")
+
+
+@client_command("list", -2, "Lists open connections.", flags=_ADMIN)
+def client_list(session: Session, args: list[bytes]) -> bytes:
+    chosen = list(session.server.clients)
+    if len(args) > 2:
+        option = args[2].upper()
+        if option == b"TYPE" and len(args) == 4:
+            kind = args[3].upper()
+            if kind not in _TYPES:
+                raise CommandError(f"ERR Unknown client type '{args[3].decode(errors='replace')}'")
+            chosen = [client for client in chosen if _kind(client.session) == kind]
+        elif option == b"ID" and len(args) > 3:
+            wanted = {parse_int(arg, "Invalid client ID") for arg in args[3:]}
+            chosen = [client for client in chosen if client.session.client_id in wanted]
+        else:
+            raise CommandError("ERR syntax error")
+    lines = [describe(client, args if client.session is session else ()) for client in chosen]
+    return verbatim(session.resp, "".join(lines))
+
+
+@client_command("kill", -3, "Terminates open connections.", flags=_ADMIN)
+def client_kill(session: Session, args: list[bytes]) -> bytes:
+    """Close connections: by address, or by filters."""
+    if len(args) == 3:
+        address = args[2].decode(errors="replace")
+        matches = [client for client in session.server.clients if client.describe()["addr"] == address]
+        if not matches:
+            raise CommandError("ERR No such client")
+        _kill(session, matches)
+        return OK
+    if len(args) % 2:
+        raise CommandError("ERR syntax error")
+    skip_me = True
+    among: Iterable[Client | None] = session.server.clients
+    filters: list[Callable[[Client], bool]] = []
+    for option, value in zip(args[2::2], args[3::2], strict=True):
+        name = option.upper()
+        if name == b"SKIPME":
+            if value.lower() not in (b"yes", b"no"):
+                raise CommandError("ERR syntax error")
+            skip_me = value.lower() == b"yes"
+        else:
+            filters.append(_filter(session, name, value))
+            if name == b"ID":
+                among = (session.server.clients.get(int(value)),)
+    matches = [client for client in among if client is not None and all(chosen(client) for chosen in filters)]
+    if skip_me:
+        matches = [client for client in matches if client.session is not session]
+    _kill(session, matches)
+    return integer(len(matches))
+
+
+def _filter(session: Session, name: bytes, value: bytes) -> Callable[[Client], bool]:
+    """Return what one option of CLIENT KILL asks of a client."""
+    text = value.decode(errors="replace")
+    if name == b"ID":
+        number = parse_int(value, "client-id should be greater than 0")
+        if number < 1:
+            raise CommandError("ERR client-id should be greater than 0")
+        return lambda client: client.session.client_id == number
+    if name in (b"ADDR", b"LADDR"):
+        field = name.decode().lower()
+        return lambda client: client.describe()[field] == text
+    if name == b"TYPE":
+        if value.upper() not in _TYPES:
+            raise CommandError(f"ERR Unknown client type '{text}'")
+        return lambda client: value.upper() == _kind(client.session)
+    if name == b"MAXAGE":
+        seconds = parse_int(value, "maxage is not an integer or out of range")
+        if seconds < 1:
+            raise CommandError("ERR maxage should be greater than 0")
+        return lambda client: client.session.keyspace.now_ms - client.session.connected_ms >= seconds * 1000
+    if name == b"USER":
+        account = session.server.users.get(value)
+        if account is None:
+            raise CommandError(f"ERR No such user '{text}'")
+        return lambda client: client.session.account is account
+    raise CommandError("ERR syntax error")
+
+
+def _kill(session: Session, clients: list[Client]) -> None:
+    for client in clients:
+        if client.session is session:
+            session.closing = True
+        else:
+            client.kill()
+
+
+@client_command("pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN)
+def client_pause(session: Session, args: list[bytes]) -> bytes:
+    """Hold commands back for some milliseconds: all, or those that write."""
+    timeout = parse_int(args[2], "timeout is not an integer or out of range")
+    if timeout < 0:
+        raise CommandError("ERR timeout is negative")
+    mode = args[3].upper() if len(args) == 4 else b"ALL"
+    if len(args) > 4:
+        raise CommandError("ERR syntax error")
+    if mode not in (b"WRITE", b"ALL"):
+        raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
+    server = session.server
+    now_ms = session.keyspace.now_ms
+    # As in Redis, one that holds more back, or lasts longer, stays.
+    server.pause_writes_only = mode == b"WRITE" and (server.pause_writes_only or server.pause_until_ms <= now_ms)
+    server.pause_until_ms = max(server.pause_until_ms, now_ms + timeout)
+    return OK
+
+
+@client_command("unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN)
+def client_unpause(session: Session, args: list[bytes]) -> bytes:
+    session.server.pause_until_ms = 0
+    return OK
+
+
+@client_command("reply", 3, "Instructs the server whether to reply to commands.", "3.2.0")
+def client_reply(session: Session, args: list[bytes]) -> bytes:
+    mode = args[2].lower()
+    if mode == b"on":
+        session.reply_mode = modes.REPLY_ON
+    elif mode == b"off":
+        session.reply_mode = modes.REPLY_OFF
+    elif mode == b"skip":
+        if session.reply_mode != modes.REPLY_OFF:
+            session.reply_mode = modes.REPLY_SKIP_NEXT
+    else:
+        raise CommandError("ERR syntax error")
+    return OK
+
+
+def _switch(argument: bytes) -> bool:
+    if argument.lower() not in (b"on", b"off"):
+        raise CommandError("ERR syntax error")
+    return argument.lower() == b"on"
+
+
+@client_command("no-evict", 3, "Sets the client eviction mode of the connection.", "7.0.0", _ADMIN)
+def client_no_evict(session: Session, args: list[bytes]) -> bytes:
+    """Note the wish; no client is ever evicted for memory here."""
+    session.no_evict = _switch(args[2])
+    return OK
+
+
+@client_command("no-touch", 3, "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.", "7.2.0")
+def client_no_touch(session: Session, args: list[bytes]) -> bytes:
+    session.no_touch = _switch(args[2])
+    return OK
+
+
+@client_command("unblock", -3, "Unblocks a client blocked by a blocking command from a different connection.", "5.0.0", _ADMIN)
+def client_unblock(session: Session, args: list[bytes]) -> bytes:
+    """End a client's wait for a key, as its time would, or with an error; answer whether it waited."""
+    number = parse_int(args[2])
+    if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"TIMEOUT", b"ERROR")):
+        raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    client = session.server.clients.get(number)
+    waiter = None if client is None else client.session.blocked
+    if waiter is None:
+        return ZERO
+    by_error = len(args) == 4 and args[3].upper() == b"ERROR"
+    waiter.end(error("UNBLOCKED client unblocked via CLIENT UNBLOCK") if by_error else waiter.otherwise)
+    return ONE
+
+
+client = container(
+    "client",
+    "A container for client connection commands.",
+    (
+        client_id,
+        client_getname,
+        client_setname,
+        client_setinfo,
+        client_info,
+        client_list,
+        client_kill,
+        client_pause,
+        client_unpause,
+        client_reply,
+        client_no_evict,
+        client_no_touch,
+        client_caching,
+        client_getredir,
+        client_trackinginfo,
+        client_tracking,
+        client_unblock,
+    ),
+    flags=_FLAGS,
+    group="connection",
+    since="2.4.0",
+    usage=_HELP,
+    usage_since="5.0.0",
+    usage_flags=_FLAGS,
+)

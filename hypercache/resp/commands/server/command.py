@@ -1,0 +1,210 @@
+"""COMMAND: what a client can learn about the commands."""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.key_specs import legacy_range, specs_of
+from hypercache.resp.metadata.syntax import arguments_of
+from hypercache.resp.metadata.tips import TIPS
+from hypercache.resp.placement import key_places
+from hypercache.resp.replies import array, bulk, described, integer, mapping, nil, set_of, simple, text
+from hypercache.resp.table import Command, command, help_command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.session import Session
+
+_FLAGS: Final = "loading stale"
+_ARGUMENTS_MAX_COUNT: Final = 1024
+"""The descriptions of so many commands' arguments are kept as they are answered: those of all are."""
+
+
+def _shown_flags(entry: Command) -> list[str]:
+    flags = set(entry.flags)
+    specs = specs_of(entry)
+    if any((spec["begin_search"]["type"], spec["find_keys"]["type"]) != ("index", "range") for spec in specs):
+        flags.add("movablekeys")
+    if entry.runs_script:
+        flags |= {"no_mandatory_keys", "skip_monitor"}
+    return sorted(flags)
+
+
+def _told(resp: int, value: Any) -> bytes:
+    """Return a description as a reply; its flags are a set."""
+    if isinstance(value, dict):
+        pairs = [
+            (text(name), set_of(resp, [simple(flag.encode()) for flag in each]) if name == "flags" else _told(resp, each))
+            for name, each in value.items()
+        ]
+        return mapping(resp, pairs)
+    if isinstance(value, list):
+        return array([_told(resp, each) for each in value])
+    return integer(value) if isinstance(value, int) else text(value)
+
+
+def command_info(resp: int, entry: Command) -> bytes:
+    """Return what COMMAND INFO answers of one command: the ten elements of Redis 7."""
+    return array(
+        [
+            text(entry.name),
+            integer(entry.arity),
+            set_of(resp, [simple(flag.encode()) for flag in _shown_flags(entry)]),
+            *(integer(number) for number in legacy_range(entry)),
+            set_of(resp, [simple(f"@{category}".encode()) for category in entry.categories]),
+            set_of(resp, [bulk(tip) for tip in TIPS.get(entry.name, ())]),
+            _told(resp, specs_of(entry)),
+            array([command_info(resp, sub) for sub in entry.subcommands.values()]),
+        ]
+    )
+
+
+@lru_cache(maxsize=_ARGUMENTS_MAX_COUNT)
+def _arguments(resp: int, name: str) -> bytes:
+    """Return a command's arguments as a reply; empty where it has none."""
+    arguments = arguments_of(name)
+    return _told(resp, arguments) if arguments else b""
+
+
+def _docs(resp: int, entry: Command) -> bytes:
+    docs: dict[str, int | str | bytes] = {"summary": entry.summary, "since": entry.since, "group": entry.group}
+    arguments = _arguments(resp, entry.name)
+    if arguments:
+        docs["arguments"] = arguments
+    if entry.subcommands:
+        docs["subcommands"] = described(resp, {sub.name: _docs(resp, sub) for sub in entry.subcommands.values()})
+    return described(resp, docs)
+
+
+def key_positions(entry: Command, args: list[bytes]) -> Sequence[int]:
+    """Return the indexes of the arguments that are keys. Raises CommandError if there are none, or too few arguments."""
+    if not entry.has_keys:
+        raise CommandError("ERR The command has no key arguments")
+    if not entry.accepts(len(args)):
+        raise CommandError("ERR Invalid number of arguments specified for command")
+    places = key_places(entry, args)
+    if not places and not entry.runs_script:
+        raise CommandError("ERR The command has no key arguments")
+    return places
+
+
+def _entry_of(session: Session, args: list[bytes]) -> Command:
+    entry = session.server.table.resolve(args)
+    if entry is None:
+        raise CommandError("ERR Invalid command specified")
+    return entry
+
+
+_command = partial(command, group="server", belongs="connection")
+
+
+@_command("command|count", 2, _FLAGS, "Returns a count of commands.", since="2.8.13")
+def command_count(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(session.server.table.commands))
+
+
+@_command("command|info", -2, _FLAGS, "Returns information about commands.", since="2.8.13")
+def command_info_command(session: Session, args: list[bytes]) -> bytes:
+    """Answer details of the named commands, of all where none is named."""
+    table = session.server.table
+    names = args[2:] or [name.encode() for name in table.commands]
+    found = [table.named(name) for name in names]
+    return array([nil(session.resp) if entry is None else _once(session, entry, command_info) for entry in found])
+
+
+def _once(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
+    """Return what is told of a command, encoded once: clients of clusters ask for all, which takes tens of milliseconds."""
+    told, key = session.server.table.told, (describe, entry.name, session.resp)
+    if key not in told:
+        told[key] = describe(session.resp, entry)
+    return told[key]
+
+
+@_command("command|docs", -2, _FLAGS, "Returns documentation of commands.", since="7.0.0")
+def command_docs(session: Session, args: list[bytes]) -> bytes:
+    """Answer a summary of the named commands, of all where none is named."""
+    table = session.server.table
+    names = args[2:] or [name.encode() for name in table.commands]
+    found = [entry for name in names if (entry := table.named(name)) is not None]
+    return mapping(session.resp, [(text(entry.name), _once(session, entry, _docs)) for entry in found])
+
+
+@_command("command|list", -2, _FLAGS, "Returns a list of command names.", since="7.0.0")
+def command_list(session: Session, args: list[bytes]) -> bytes:
+    """Answer the names: all, or filtered by pattern, category or module."""
+    entries = [each for entry in session.server.table.commands.values() for each in (entry, *entry.subcommands.values())]
+    if len(args) > 2:
+        if len(args) != 5 or args[2].upper() != b"FILTERBY":
+            raise CommandError("ERR syntax error")
+        kind, value = args[3].upper(), args[4]
+        if kind == b"PATTERN":
+            pattern = Glob(value.lower())
+            entries = [entry for entry in entries if pattern.matches(entry.name.encode())]
+        elif kind == b"ACLCAT":
+            category = value.decode(errors="replace").lower()
+            entries = [entry for entry in entries if category in entry.categories]
+        elif kind == b"MODULE":
+            entries = []
+        else:
+            raise CommandError("ERR syntax error")
+    return array([text(entry.name) for entry in entries])
+
+
+@_command("command|getkeys", -4, _FLAGS, "Extracts the key names from a command.", since="2.8.13")
+def command_getkeys(session: Session, args: list[bytes]) -> bytes:
+    inner = args[2:]
+    return array([bulk(inner[at]) for at in key_positions(_entry_of(session, inner), inner)])
+
+
+@_command("command|getkeysandflags", -4, _FLAGS, "Extracts the key names and access flags.", since="7.0.0")
+def command_getkeysandflags(session: Session, args: list[bytes]) -> bytes:
+    """Answer the keys of a whole command, each with how it is accessed."""
+    inner = args[2:]
+    entry = _entry_of(session, inner)
+    ways = [[simple(flag.encode()) for flag in way.split()] for way in entry.access_of(inner)]
+    return array(
+        [
+            array([bulk(inner[at]), set_of(session.resp, ways[min(place, len(ways) - 1)])])
+            for place, at in enumerate(key_positions(entry, inner))
+        ]
+    )
+
+
+command_help = help_command(
+    "command",
+    (
+        "(no subcommand)",
+        "    Return details about all commands.",
+        "COUNT",
+        "    Return the total number of commands in this server.",
+        "LIST",
+        "    Return a list of all commands in this server.",
+        "INFO [<command-name> ...]",
+        "    Return details about multiple commands.",
+        "DOCS [<command-name> ...]",
+        "    Return documentation details about multiple commands.",
+        "GETKEYS <full-command>",
+        "    Return the keys from a full command.",
+        "GETKEYSANDFLAGS <full-command>",
+        "    Return the keys and the access flags from a full command.",
+    ),
+    group="server",
+    belongs="connection",
+    since="5.0.0",
+    flags=_FLAGS,
+)
+
+
+COMMAND_SUBCOMMANDS: Final = (
+    command_count,
+    command_info_command,
+    command_docs,
+    command_list,
+    command_getkeys,
+    command_getkeysandflags,
+    command_help,
+)

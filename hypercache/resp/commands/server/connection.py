@@ -1,0 +1,161 @@
+"""The connection family: PING ECHO HELLO AUTH SELECT QUIT RESET."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.limits import STORE_NAME_MAX_BYTES
+from hypercache.resp.acl.account import DEFAULT
+from hypercache.resp.arguments import is_integer, parse_int
+from hypercache.resp.commands.server.client import check_name
+from hypercache.resp.replies import OK, PONG, array, bulk, bulks, error, integer, mapping, simple
+from hypercache.resp.table import command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.session import Session
+
+_GROUP = "connection"
+_CACHING_VERSION: Final = b"7.4.0"
+"""What HELLO says: from this version on redis-py and Jedis use CLIENT TRACKING, and they look at it for nothing else."""
+
+
+def _greetings(version: int, *, clustered: bool) -> tuple[bytes, bytes]:
+    """Return what HELLO answers, up to the client's number and from there on."""
+    about: list[tuple[bytes, bytes | int]] = [
+        (b"server", b"redis"),
+        (b"version", _CACHING_VERSION),
+        (b"proto", version),
+        (b"id", b""),
+    ]
+    about += [(b"mode", b"cluster" if clustered else b"standalone"), (b"role", b"master")]
+    pairs = [(bulk(name), integer(value) if isinstance(value, int) else bulk(value)) for name, value in about]
+    before, _, behind = mapping(version, [*pairs, (bulk(b"modules"), array([]))]).partition(bulk(b""))
+    return before, behind
+
+
+_GREETINGS: Final = {
+    (version, clustered): _greetings(version, clustered=clustered) for version in (2, 3) for clustered in (False, True)
+}
+
+
+_command = partial(command, group=_GROUP)
+
+
+@_command("ping", -1, "fast", "Returns the server's liveliness response.")
+def ping(session: Session, args: list[bytes]) -> bytes:
+    """Answer PONG, or the argument."""
+    if len(args) > 2:
+        raise CommandError("ERR wrong number of arguments for 'ping' command")
+    if session.only_listens:
+        return bulks([b"pong", args[1] if len(args) == 2 else b""])
+    return bulk(args[1]) if len(args) == 2 else PONG
+
+
+@_command("echo", 2, "fast", "Returns the given string.")
+def echo(session: Session, args: list[bytes]) -> bytes:
+    return bulk(args[1])
+
+
+@_command("auth", -2, "noscript loading stale fast no_auth allow_busy", "Authenticates the connection.")
+def auth(session: Session, args: list[bytes]) -> bytes:
+    """Say who the client is: ``AUTH [username] password``."""
+    if len(args) > 3:
+        raise CommandError("ERR syntax error")
+    users = session.server.users
+    if len(args) == 2 and users.default.user.nopass:
+        raise CommandError(
+            "ERR AUTH <password> called without any password configured for the default user. "
+            "Are you sure your configuration is correct?"
+        )
+    users.authenticate(session, args[1] if len(args) == 3 else DEFAULT.encode(), args[-1])
+    return OK
+
+
+@_command("hello", -1, "noscript loading stale fast no_auth", "Handshakes with the server.", since="6.0.0")
+def hello(session: Session, args: list[bytes]) -> bytes:
+    """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""
+    version = session.resp
+    credentials: tuple[bytes, bytes] | None = None
+    name: bytes | None = None
+    if len(args) > 1:
+        version = parse_int(args[1], "Protocol version is not an integer or out of range")
+        if version not in (2, 3):
+            raise CommandError("NOPROTO unsupported protocol version")
+    at = 2
+    while at < len(args):
+        option = args[at].upper()
+        left = len(args) - 1 - at
+        if option == b"AUTH" and left >= 2:
+            credentials = (args[at + 1], args[at + 2])
+            at += 3
+        elif option == b"SETNAME" and left >= 1:
+            name = args[at + 1]
+            check_name(name)
+            at += 2
+        else:
+            shown = args[at].decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
+    if credentials is not None:
+        session.server.users.authenticate(session, *credentials)
+    if not session.authenticated:
+        raise CommandError(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
+            "option can be used to authenticate the client and select the RESP protocol version at the same time"
+        )
+    if name is not None:
+        session.name = name
+    session.resp = version
+    # Each client asks it first, and those of pools that do not last ask it often.
+    greeting, rest = _GREETINGS[version, session.clustered]
+    return greeting + integer(session.client_id) + rest
+
+
+@_command("select", 2, "loading stale fast", "Changes the selected database.")
+def select(session: Session, args: list[bytes]) -> bytes | None:
+    stores, name = session.server.stores, args[1]
+    if stores is not None and is_integer(name):
+        name = session.server.stores_by_number.get(parse_int(name), "").encode() or name
+    if stores is None or is_integer(name):
+        store = session.keyspace.by_index(parse_int(name))
+        if store is None:
+            raise CommandError("ERR DB index is out of range")
+        session.store = store
+        return OK
+    if len(name) > STORE_NAME_MAX_BYTES:
+        raise CommandError("ERR no such store")
+    shown = name.decode("utf-8", "replace")
+    if _choose(session, shown):
+        return OK
+
+    def level(done: Callable[[bytes], None]) -> None:
+        # Another node may have made it, and this one not heard of that yet.
+        stores.find(
+            shown, lambda failed: done(failed or (OK if _choose(session, shown) else error(f"ERR no such store '{shown}'")))
+        )
+
+    session.later = level
+    return None
+
+
+def _choose(session: Session, name: str) -> bool:
+    store = session.keyspace.named(name)
+    if store is None:
+        return False
+    session.store = store
+    return True
+
+
+@_command("quit", -1, "noscript loading stale fast no_auth allow_busy", "Closes the connection.")
+def quit_(session: Session, args: list[bytes]) -> bytes:
+    session.closing = True
+    return OK
+
+
+@_command("reset", 1, "noscript loading stale fast no_auth allow_busy", "Resets the connection.", since="6.2.0")
+def reset(session: Session, args: list[bytes]) -> bytes:
+    session.reset()
+    return simple(b"RESET")

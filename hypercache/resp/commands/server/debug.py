@@ -1,0 +1,253 @@
+"""DEBUG: what tests of Redis' clients, and its own, ask of a server; only where a setting allows it (``resp.debug_command``)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.core import COMPILED
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution.internal_request import runs_at_once
+from hypercache.resp.glob import Glob
+from hypercache.resp.parameters import parse_memory
+from hypercache.resp.replies import OK, array, boolean, bulk, double, error, help_lines, integer, mapping, nil, push, set_of, simple
+from hypercache.resp.replies import verbatim as verbatim_text
+from hypercache.resp.table import Command, command
+from hypercache.values import decoded, encoded, type_of
+from hypercache.values.digest import digest_of, followed, joined
+from hypercache.values.rdb import dump
+from hypercache.values.registry import Encoded
+
+if COMPILED:
+    from hypercache.core._compiled import crc64
+else:
+    from hypercache.values.crc64 import crc64
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.session import Session
+
+    Answerer = Callable[[Session, list[bytes]], bytes]
+
+_NOTHING: Final = bytes(20)
+_FOOTER_BYTES: Final = 11
+"""What DUMP has beside a value: its type, a version, a check."""
+
+_LOCAL: Final = ("127.", "[::1]", "unix:", "/")
+"""How the addresses of this machine's clients begin."""
+
+_SLEEP_MAX_SECONDS: Final = 60.0
+_POPULATED_MAX_COUNT: Final = 10_000_000
+_NOT_ALLOWED: Final = (
+    'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can run it from a local connection, '
+    "otherwise you need to set this option in the configuration file, and then restart the server."
+)
+_HELP: Final = (
+    "CHANGE-REPL-ID, PAUSE-CRON <0|1>, QUICKLIST-PACKED-THRESHOLD <size>, REPLYBUFFER <what> <value>",
+    "    Accepted; there is nothing of the kind here.",
+    "DIGEST",
+    "    Return a digest of all keys of this node, as Redis makes it.",
+    "DIGEST-VALUE <key> [<key> ...]",
+    "    Return the digests of values.",
+    "ERROR <string>",
+    "    Return an error.",
+    "LOG <message>",
+    "    Write to the log.",
+    "OBJECT <key>",
+    "    Show what there is to know of a value.",
+    "POPULATE <count> [<prefix>] [<size>]",
+    "    Create <count> string keys named key:<num>.",
+    "PROTOCOL <type>",
+    "    Reply with a test value of a type: string, integer, double, bignum, null, array, set, map, attrib, push, ...",
+    "RELOAD [NOSAVE] [NOFLUSH] [MERGE], LOADAOF",
+    "    Make all values anew from what is written of them.",
+    "SET-ACTIVE-EXPIRE <0|1>",
+    "    Whether keys expire before somebody looks at them.",
+    "SET-DISABLE-DENY-SCRIPTS <0|1>",
+    "    Whether scripts may run the commands that are not for them.",
+    "SLEEP <seconds>",
+    "    Serve nobody for so long.",
+    "STRINGMATCH-LEN <pattern> <string>",
+    "    Return whether a pattern matches.",
+)
+
+
+def _sleeps(sleep: Callable[[float], None]) -> Answerer:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        try:
+            seconds = min(max(0.0, float(args[0])), _SLEEP_MAX_SECONDS)
+        except ValueError:
+            raise CommandError("ERR value is not a valid float") from None
+        sleep(seconds)
+        if not session.scripted:
+            # For what comes in the same transaction; in a script time stands still.
+            session.keyspace.advance(session.keyspace.now_ms + int(seconds * 1000))
+        return OK
+
+    return answer
+
+
+def _object(session: Session, args: list[bytes]) -> bytes:
+    held = session.store.held(args[0])
+    if held is None:
+        raise CommandError("ERR no such key")
+    value, place, idle = held
+    length = len(dump(value, crc64)) - _FOOTER_BYTES
+    encoding = type_of(value).encoding(value, session.server.packing)
+    shown = f"refcount:1 encoding:{encoding} serializedlength:{length} lru:{idle} lru_seconds_idle:{idle}"
+    return simple(f"Value at:{place:#x} {shown}".encode())
+
+
+def _digest(session: Session, args: list[bytes]) -> bytes:
+    keyspace = session.keyspace
+    whole = _NOTHING
+    for index in range(keyspace.databases):
+        store = keyspace.by_index(index)
+        if store is None or not len(store):
+            continue
+        whole = followed(whole, index.to_bytes(4))
+        for key in list(store.keys()):
+            value = digest_of(store.peek(key), followed(_NOTHING, key), expires=bool(store.deadline(key)))
+            whole = joined(whole, value)
+    return simple(whole.hex().encode())
+
+
+def _digest_values(session: Session, args: list[bytes]) -> bytes:
+    store = session.store
+    values = [(store.peek(key), bool(store.deadline(key))) for key in args]
+    digests = [_NOTHING if value is None else digest_of(value, expires=expires) for value, expires in values]
+    return array([simple(digest.hex().encode()) for digest in digests])
+
+
+def _reload(session: Session, args: list[bytes]) -> bytes:
+    if any(option.upper() not in (b"MERGE", b"NOFLUSH", b"NOSAVE") for option in args):
+        raise CommandError("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
+    for store in session.keyspace.all_stores():
+        if store.log is None:
+            for key in list(store.keys()):
+                value = store.peek(key)
+                if value is not None and type(value) is not bytes:
+                    store.replace(key, decoded(Encoded(encoded(value))))
+    return OK
+
+
+def _populate(session: Session, args: list[bytes]) -> bytes:
+    count = parse_int(args[0])
+    prefix = args[1] if len(args) > 1 else b"key"
+    size = parse_int(args[2]) if len(args) > 2 else 0
+    if not 0 <= count <= _POPULATED_MAX_COUNT or not 0 <= size <= session.server.value_max_bytes:
+        raise CommandError("ERR value is out of range, must be positive")
+    if not runs_at_once(session):
+        raise CommandError("ERR DEBUG POPULATE works on a node by itself")
+    store = session.store
+    for number in range(count):
+        key, value = b"%b:%d" % (prefix, number), b"value:%d" % number
+        if not store.contains(key):
+            store.put(key, value[:size].ljust(size, b"\0") if size else value)
+    return OK
+
+
+def _protocol(session: Session, args: list[bytes]) -> bytes:
+    resp = session.resp
+    numbers = [integer(number) for number in range(3)]
+    big = b"1234567999999999999999999999999999999"
+    attribute = b"|1\r\n" + bulk(b"key-popularity") + array([bulk(b"key:123"), integer(90)]) if resp == 3 else b""
+    answers = {
+        b"string": bulk(b"Hello World"),
+        b"integer": integer(12345),
+        b"double": double(resp, 3.141),
+        b"bignum": bulk(big) if resp == 2 else b"(%b\r\n" % big,
+        b"null": nil(resp),
+        b"array": array(numbers),
+        b"set": set_of(resp, numbers),
+        b"map": mapping(resp, [(number, boolean(resp, value=at == 1)) for at, number in enumerate(numbers)]),
+        b"attrib": attribute + bulk(b"Some real reply following the attribute"),
+        b"true": boolean(resp, value=True),
+        b"false": boolean(resp, value=False),
+        b"verbatim": verbatim_text(resp, "This is a verbatim\nstring"),
+    }
+    name = args[0].lower()
+    if name == b"push":
+        if resp == 2:
+            raise CommandError("ERR RESP2 is not supported by this command")
+        return push(resp, [bulk(b"server-cpu-usage"), integer(42)]) + bulk(b"Some real reply following the push reply")
+    if name not in answers:
+        raise CommandError(
+            f"ERR Wrong protocol type name. Please use one of the following: {'|'.join(map(bytes.decode, answers))}|push"
+        )
+    return answers[name]
+
+
+def _set_active_expire(session: Session, args: list[bytes]) -> bytes:
+    session.keyspace.expires_unasked = bool(parse_int(args[0]))
+    return OK
+
+
+def _pause_cron(session: Session, args: list[bytes]) -> bytes:
+    session.keyspace.expires_unasked = not parse_int(args[0])
+    return OK
+
+
+def _disable_deny_scripts(session: Session, args: list[bytes]) -> bytes:
+    session.server.scripting.runs_all = bool(parse_int(args[0]))
+    return OK
+
+
+def _packed_threshold(session: Session, args: list[bytes]) -> bytes:
+    try:
+        size = parse_memory(args[0].decode())
+    except ValueError:
+        size = -1
+    if not 0 <= size < 1 << 32:
+        raise CommandError("ERR argument must be a memory value bigger than 1 and smaller than 4gb")
+    return OK
+
+
+def _logs(log: Callable[[str], None]) -> Answerer:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        log(args[0].decode(errors="replace"))
+        return OK
+
+    return answer
+
+
+def _accept(session: Session, args: list[bytes]) -> bytes:
+    return OK
+
+
+def debug_command(allowed: str, sleep: Callable[[float], None], log: Callable[[str], None]) -> Command:
+    """Return DEBUG. ``allowed`` is ``local`` for clients of this machine, ``yes`` for all. ``sleep`` blocks the whole node."""
+    subcommands: dict[bytes, tuple[int, int, Answerer]] = {
+        b"change-repl-id": (0, 0, _accept),
+        b"digest": (0, 0, _digest),
+        b"digest-value": (0, 1 << 20, _digest_values),
+        b"error": (1, 1, lambda session, args: error(args[0].decode("utf-8", "surrogateescape"))),
+        b"help": (0, 0, lambda session, args: help_lines("DEBUG", _HELP)),
+        b"loadaof": (0, 0, _reload),
+        b"log": (1, 1, _logs(log)),
+        b"object": (1, 1, _object),
+        b"pause-cron": (1, 1, _pause_cron),
+        b"populate": (1, 3, _populate),
+        b"protocol": (1, 1, _protocol),
+        b"quicklist-packed-threshold": (1, 1, _packed_threshold),
+        b"reload": (0, 3, _reload),
+        b"replybuffer": (2, 2, _accept),
+        b"set-active-expire": (1, 1, _set_active_expire),
+        b"set-disable-deny-scripts": (1, 1, _disable_deny_scripts),
+        b"sleep": (1, 1, _sleeps(sleep)),
+        b"stringmatch-len": (2, 2, lambda session, args: integer(1 if Glob(args[0]).matches(args[1]) else 0)),
+    }
+
+    @command("debug", -2, "admin noscript loading stale protected", "A container for debugging commands.", group="server")
+    def debug(session: Session, args: list[bytes]) -> bytes:
+        """Run what the first argument names."""
+        if allowed == "local" and not session.scripted and not session.address.startswith(_LOCAL):
+            raise CommandError(_NOT_ALLOWED)
+        least, most, answer = subcommands.get(args[1].lower(), (1, 0, _accept))
+        if not least <= len(args) - 2 <= most:
+            shown = args[1][:128].decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown}'. Try DEBUG HELP.")
+        return answer(session, args[2:])
+
+    return debug

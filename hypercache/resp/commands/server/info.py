@@ -1,0 +1,213 @@
+"""INFO's sections and their text."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import compress
+from typing import TYPE_CHECKING, Final
+
+from hypercache.core import COMPILED
+from hypercache.resp.acl import permissions
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.resp.context import ServerContext
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+_EVERYTHING: Final = frozenset(("all", "everything"))
+_NOT_BY_DEFAULT: Final = frozenset(("commandstats", "latencystats"))
+_UNITS: Final = ((1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"))
+
+
+def human(size: int) -> str:
+    """Return a size as Redis shows it: ``1.50M``."""
+    for unit, letter in _UNITS:
+        if size >= unit:
+            return f"{size / unit:.2f}{letter}"
+    return f"{size}B"
+
+
+def _setting(server: ServerContext, name: str) -> str:
+    parameter = server.parameters.all().get(name)
+    return "" if parameter is None else parameter.read()
+
+
+def _server(server: ServerContext) -> Mapping[str, str | int | float]:
+    uptime = max(0, server.keyspace.now_ms - server.started_ms) // 1000
+    return {
+        "redis_version": server.redis_version,
+        "redis_git_sha1": "00000000",
+        "redis_git_dirty": 0,
+        "hypercache_version": server.version,
+        "hypercache_core": "compiled" if COMPILED else "python",
+        "redis_mode": "standalone",
+        "run_id": server.run_id,
+        "tcp_port": next((port for name in ("port", "tls-port") if (port := _setting(server, name)) not in ("", "0")), 0),
+        "server_time_usec": server.keyspace.now_ms * 1000,
+        "uptime_in_seconds": uptime,
+        "uptime_in_days": uptime // 86400,
+        "io_threads_active": 0,
+    }
+
+
+def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
+    return {
+        "connected_clients": len(server.clients),
+        "maxclients": _setting(server, "maxclients"),
+        "blocked_clients": server.clients.paused + (0 if server.waiting is None else server.waiting.blocked),
+        "clients_in_timeout_table": 0 if server.waiting is None else server.waiting.timed,
+        "tracking_clients": len(server.trackers),
+    }
+
+
+def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
+    used = server.keyspace.used_bytes()
+    peak = server.keyspace.peak_bytes
+    bound = server.keyspace.maxmemory
+    libraries = [] if server.libraries is None else server.libraries.all().values()
+    return {
+        "used_memory": used,
+        "used_memory_human": human(used),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": human(peak),
+        "used_memory_peak_perc": f"{100 * used / max(1, peak):.2f}%",
+        "used_memory_dataset": used,
+        "used_memory_lua": server.scripting.scripts.used_bytes,
+        "used_memory_lua_human": human(server.scripting.scripts.used_bytes),
+        "used_memory_vm_eval": server.scripting.scripts.used_bytes,
+        "number_of_cached_scripts": len(server.scripting.scripts),
+        "number_of_functions": sum(len(library.functions) for library in libraries),
+        "number_of_libraries": len(libraries),
+        "maxmemory": bound,
+        "maxmemory_human": human(bound),
+        "maxmemory_policy": _setting(server, "maxmemory-policy"),
+        "mem_not_counted_for_evict": 0,
+        "active_defrag_running": 0,
+        # Of what was emptied. To know whether there is more, a little of it is freed.
+        "lazyfree_pending_objects": sum(store.release_one() for store in server.keyspace.all_stores()),
+    }
+
+
+_DENIED: Final = {"auth": permissions.AUTH, "cmd": permissions.COMMAND, "key": permissions.KEY, "channel": permissions.CHANNEL}
+
+
+def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
+    stores = list(server.keyspace.all_stores())
+    clients, channels, rates = server.clients, server.channels, server.rates
+    return {
+        "total_connections_received": clients.accepted,
+        "total_commands_processed": server.commands_processed,
+        "instantaneous_ops_per_sec": round(rates.of("commands")),
+        "total_net_input_bytes": clients.bytes_in,
+        "total_net_output_bytes": clients.bytes_out,
+        "instantaneous_input_kbps": f"{rates.of('input') / 1024:.2f}",
+        "instantaneous_output_kbps": f"{rates.of('output') / 1024:.2f}",
+        "rejected_connections": clients.rejected,
+        "client_output_buffer_limit_disconnections": clients.cut,
+        "expired_keys": sum(store.expired for store in stores),
+        "evicted_keys": sum(store.evicted for store in stores),
+        "evicted_clients": 0,
+        "keyspace_hits": sum(store.hits for store in stores),
+        "keyspace_misses": sum(store.misses for store in stores),
+        "pubsub_channels": channels.count_of(CHANNEL),
+        "pubsub_patterns": channels.count_of(PATTERN),
+        "pubsubshard_channels": channels.count_of(SHARD),
+        # Snapshots are written without one.
+        "latest_fork_usec": 0,
+        "total_forks": 0,
+        "migrate_cached_sockets": 0 if server.targets is None else len(server.targets),
+        **server.trackers.figures(),
+        "total_error_replies": server.error_replies,
+        **{f"acl_access_denied_{short}": server.users.denials.counts[reason] for short, reason in _DENIED.items()},
+        "protocol_errors": server.protocol_errors,
+    }
+
+
+def _commandstats(server: ServerContext) -> Mapping[str, str | int | float]:
+    return {f"cmdstat_{entry.name}": _of_command(entry) for entry in server.table.called()}
+
+
+def _of_command(entry: Command) -> str:
+    total_us = entry.durations.total_ns / 1000
+    took = f"usec={total_us:.0f},usec_per_call={total_us / max(1, entry.calls):.2f}"
+    return f"calls={entry.calls},{took},rejected_calls={entry.rejections},failed_calls={entry.failures}"
+
+
+def _errorstats(server: ServerContext) -> Mapping[str, str | int | float]:
+    return {f"errorstat_{kind}": f"count={count}" for kind, count in sorted(server.errors.items())}
+
+
+def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
+    if not server.observed.tells_latencies:
+        return {}
+    called = [(entry.name, entry.durations) for entry in server.table.called() if any(entry.durations.counts)]
+    return {
+        f"latency_percentiles_usec_{name}": ",".join(
+            [f"p{each:.10g}={durations.percentile(each / 100):.3f}" for each in server.observed.percentiles]
+        )
+        for name, durations in called
+    }
+
+
+def _keyspace(session: Session) -> Mapping[str, str | int | float]:
+    """Return what this node holds; to clients of Redis Cluster, which add up what all nodes say, what it is the primary of."""
+    shown = {}
+    keyspace, router = session.keyspace, session.server.router
+    for store in keyspace.all_stores():
+        keys, expires = len(store), store.volatile
+        owned = router.owned(store) if router is not None and session.clustered and store.log is None else None
+        if owned is not None:
+            slots = list(compress(range(SLOTS), owned))
+            keys, expires = sum(map(store.count_in_slot, slots)), sum(map(store.volatile_in_slot, slots))
+        if keys:
+            index = keyspace.index_of(store)
+            name = f"db{index}" if index >= 0 else f"store_{store.name}"
+            shown[name] = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
+    return shown
+
+
+_SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int | float]]]] = {
+    "server": _server,
+    "clients": _clients,
+    "memory": _memory,
+    "persistence": lambda _: {},
+    "stats": _stats,
+    "replication": lambda _: {},
+    "cpu": lambda _: {},
+    "commandstats": _commandstats,
+    "errorstats": _errorstats,
+    "latencystats": _latencystats,
+}
+"""In Redis' order; those who wire a node add fields, and sections (`ServerContext.sections`)."""
+
+
+def _whole(server: ServerContext, name: str) -> Mapping[str, str | int | float]:
+    """Return a section with what others add to it."""
+    others = server.sections.get(name)
+    return {**_SECTIONS[name](server), **({} if others is None else others())}
+
+
+def info_text(session: Session, wanted: set[str]) -> str:
+    """Return INFO's text. ``wanted`` has section names in lower case; ``default``, ``all`` and ``everything`` as Redis has them."""
+    server = session.server
+    server.settle()
+    producers: dict[str, Callable[[], Mapping[str, str | int | float]]] = {
+        **{name: partial(_whole, server, name) for name in _SECTIONS},
+        **{name: produce for name, produce in server.sections.items() if name not in _SECTIONS},
+        # Last, as in Redis.
+        "keyspace": partial(_keyspace, session),
+    }
+    if session.clustered:
+        producers["server"] = lambda: {**_whole(server, "server"), "redis_mode": "cluster"}
+    everything = bool(wanted & _EVERYTHING)
+    by_default = "default" in wanted
+    parts = []
+    for name, produce in producers.items():
+        if everything or name in wanted or (by_default and name not in _NOT_BY_DEFAULT):
+            fields = "".join([f"{field}:{value}\r\n" for field, value in produce().items()])
+            parts.append(f"# {'CPU' if name == 'cpu' else name.capitalize()}\r\n{fields}")
+    return "\r\n".join(parts)

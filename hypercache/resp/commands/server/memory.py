@@ -1,0 +1,129 @@
+"""The MEMORY family: what keys take, and the node."""
+
+from __future__ import annotations
+
+import ctypes
+from functools import partial
+from sys import getsizeof
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.commands.server.info import human
+from hypercache.resp.replies import OK, bulk, double, integer, mapping, nil, text, verbatim
+from hypercache.resp.table import Needs, command, container
+from hypercache.values import type_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "server"
+_SMALL_BYTES: Final = 5 << 20
+_PEAK_RATIO: Final = 1.5
+_FRAGMENTATION_RATIO: Final = 1.4
+_FRAGMENTED_BYTES: Final = 10 << 20
+_CLIENT_BYTES: Final = 200 << 10
+"""From where on MEMORY DOCTOR says something; the bounds are Redis'."""
+
+
+_command = partial(command, group=_GROUP, since="4.0.0")
+
+
+@_command("memory|usage", -3, "readonly", "Estimates the memory usage of a key.", keys=(2, 2, 1), access="RO", needs=Needs.KEY)
+def memory_usage(session: Session, args: list[bytes]) -> bytes:
+    if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
+        raise CommandError("ERR syntax error")
+    key = args[2]
+    value = session.store.peek(key)
+    if value is not None and type(value) is not bytes:
+        return integer(getsizeof(key) + type_of(value).measure(value))
+    used = session.store.memory_of(key)
+    return nil(session.resp) if used is None else integer(used)
+
+
+def _of_process(session: Session) -> Mapping[str, str | int | float]:
+    """Return what INFO says of the process' memory, where anybody knows it."""
+    tell = session.server.sections.get("memory")
+    return {} if tell is None else tell()
+
+
+@_command("memory|stats", 2, "", "Returns details about memory usage.")
+def memory_stats(session: Session, args: list[bytes]) -> bytes:
+    """Answer what the stores take, and the process besides."""
+    keyspace, resp, process = session.keyspace, session.resp, _of_process(session)
+    used, keys = keyspace.used_bytes(), sum(map(len, keyspace.all_stores()))
+    whole = {
+        "peak.allocated": keyspace.peak_bytes,
+        "total.allocated": used,
+        "startup.allocated": process.get("used_memory_startup"),
+        "clients.normal": process.get("mem_clients_normal"),
+        "lua.caches": session.server.scripting.scripts.used_bytes,
+        "keys.count": keys,
+        "keys.bytes-per-key": used // keys if keys else 0,
+        "dataset.bytes": used,
+        "fragmentation.bytes": process.get("mem_fragmentation_bytes"),
+    }
+    pairs = [(text(name), integer(int(number))) for name, number in whole.items() if number is not None]
+    ratios = {
+        "dataset.percentage": 100.0 if used else 0.0,
+        "peak.percentage": 100 * used / max(1, keyspace.peak_bytes),
+        "fragmentation": process.get("mem_fragmentation_ratio"),
+    }
+    return mapping(resp, pairs + [(text(name), double(resp, float(ratio))) for name, ratio in ratios.items() if ratio is not None])
+
+
+@_command("memory|doctor", 2, "", "Outputs a memory problems report.")
+def memory_doctor(session: Session, args: list[bytes]) -> bytes:
+    keyspace, process = session.keyspace, _of_process(session)
+    used, peak, bound = keyspace.used_bytes(), keyspace.peak_bytes, keyspace.maxmemory
+    ratio, wasted = (float(process.get(f"mem_fragmentation_{name}", 0)) for name in ("ratio", "bytes"))
+    held = float(process.get("mem_clients_normal", 0)) / max(1, len(session.server.clients))
+    found = []
+    if used > _SMALL_BYTES and peak > _PEAK_RATIO * used:
+        found.append(
+            f"The stores have taken {human(peak)}, and take {human(used)} now: the process may keep what is free for a while."
+        )
+    if bound and used > 0.95 * bound:
+        found.append(f"The stores take {human(used)} of {human(bound)} (maxmemory): keys are evicted, or writes refused.")
+    if ratio > _FRAGMENTATION_RATIO and wasted > _FRAGMENTED_BYTES:
+        found.append(f"The process has {ratio:.2f} times the memory that it needs: pieces that are free lie among others.")
+    if held > _CLIENT_BYTES:
+        found.append(f"Clients have {human(int(held))} in their buffers on average: some send too much at once, or do not read.")
+    if not found:
+        found = ["The stores take little memory yet." if used < _SMALL_BYTES else "Nothing stands out."]
+    return verbatim(session.resp, "".join(f"{line}\n" for line in found))
+
+
+@_command("memory|malloc-stats", 2, "", "Returns the allocator statistics.")
+def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
+    return bulk(b"Stats not supported for the current allocator")
+
+
+@_command("memory|purge", 2, "", "Asks the allocator to release memory.")
+def memory_purge(session: Session, args: list[bytes]) -> bytes:
+    """Give back to the system what lies free among what is in use, where the C library can (glibc)."""
+    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+        trim(ctypes.c_size_t(0))
+    return OK
+
+
+memory = container(
+    "memory",
+    "A container for memory diagnostics commands.",
+    (memory_usage, memory_stats, memory_doctor, memory_malloc_stats, memory_purge),
+    group=_GROUP,
+    since="4.0.0",
+    usage=(
+        "DOCTOR",
+        "    Return memory problems reports.",
+        "MALLOC-STATS",
+        "    Return internal statistics report from the memory allocator.",
+        "PURGE",
+        "    Attempt to purge dirty pages for reclamation by the allocator.",
+        "STATS",
+        "    Return information about the memory usage of the server.",
+        "USAGE <key> [SAMPLES <count>]",
+        "    Return memory in bytes used by <key> and its value.",
+    ),
+)

@@ -1,0 +1,114 @@
+"""The server family: INFO CONFIG COMMAND TIME."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command_info_command
+from hypercache.resp.commands.server.info import info_text
+from hypercache.resp.glob import Glob
+from hypercache.resp.replies import OK, bulk, bulks, mapping, text, verbatim
+from hypercache.resp.table import command, container
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "server"
+_ADMIN: Final = "admin noscript loading stale"
+
+
+_command = partial(command, group=_GROUP)
+
+
+@_command("info", -1, "loading stale", "Returns information and statistics about the server.", belongs="dangerous")
+def info(session: Session, args: list[bytes]) -> bytes:
+    """Answer figures of the node: all sections, or those named."""
+    wanted = {arg.lower().decode(errors="replace") for arg in args[1:]} or {"default"}
+    return verbatim(session.resp, info_text(session, wanted))
+
+
+@_command("time", 1, "loading stale fast", "Returns the server time.", since="2.6.0")
+def time(session: Session, args: list[bytes]) -> bytes:
+    seconds, microseconds = divmod(session.server.microseconds(), 1_000_000)
+    return bulks((b"%d" % seconds, b"%d" % microseconds))
+
+
+@_command("config|get", -3, _ADMIN, "Returns the effective values of parameters.", since="2.0.0")
+def config_get(session: Session, args: list[bytes]) -> bytes:
+    """Answer the settings whose names match any of the patterns."""
+    parameters = session.server.parameters.all()
+    # A name that is asked for as such is answered in the same spelling.
+    asked = {arg.lower(): arg for arg in args[2:]}
+    if len(args) == 3 and args[2].replace(b"-", b"").isalnum():
+        # No pattern: what most clients ask for.
+        name = args[2].lower().decode()
+        found = [name] if name in parameters else []
+    else:
+        patterns = [Glob(arg) for arg in asked]
+        found = [name for name in parameters if any(pattern.matches(name.encode()) for pattern in patterns)]
+    chosen = [(bulk(asked.get(name.encode(), name.encode())), text(parameters[name].read())) for name in found]
+    return mapping(session.resp, chosen)
+
+
+@_command("config|set", -4, _ADMIN, "Sets parameters in-flight.", since="2.0.0")
+def config_set(session: Session, args: list[bytes]) -> bytes:
+    """Change settings, all or none."""
+    if len(args) % 2:
+        raise CommandError("ERR syntax error")
+    words = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
+    session.server.parameters.set_all(list(zip(words[::2], words[1::2], strict=True)))
+    return OK
+
+
+@_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0")
+def config_resetstat(session: Session, args: list[bytes]) -> bytes:
+    server = session.server
+    server.settle()
+    server.table.reset_counters()
+    server.commands_processed = server.error_replies = server.protocol_errors = 0
+    server.errors.clear()
+    server.clients.reset_counters()
+    for store in session.keyspace.all_stores():
+        store.hits = store.misses = store.expired = store.evicted = 0
+    return OK
+
+
+@_command("config|rewrite", 2, _ADMIN, "Persists the configuration to file.", since="2.8.0")
+def config_rewrite(session: Session, args: list[bytes]) -> bytes:
+    """Refuse: the configuration file is the operator's, comments and all."""
+    raise CommandError("ERR The server does not rewrite its configuration file; put the setting into it")
+
+
+config = container(
+    "config",
+    "A container for server configuration commands.",
+    (config_get, config_set, config_resetstat, config_rewrite),
+    flags=_ADMIN,
+    group=_GROUP,
+    since="2.0.0",
+    usage=(
+        "GET <pattern>",
+        "    Return parameters matching the glob-like <pattern> and their values.",
+        "SET <directive> <value>",
+        "    Set the configuration <directive> to <value>.",
+        "RESETSTAT",
+        "    Reset statistics reported by the INFO command.",
+    ),
+    usage_since="5.0.0",
+)
+
+
+@_command(
+    "command",
+    -1,
+    "loading stale",
+    "Returns detailed information about all commands.",
+    since="2.8.13",
+    belongs="connection",
+    subcommands=COMMAND_SUBCOMMANDS,
+)
+def command_command(session: Session, args: list[bytes]) -> bytes | None:
+    """Answer what COMMAND INFO answers, of every command."""
+    return command_info_command.function(session, args)

@@ -1,0 +1,224 @@
+"""The transactions family: MULTI EXEC DISCARD WATCH UNWATCH.
+
+A transaction gathers at the door. Where its store is this node's alone, EXEC runs the commands one after the other; else those on
+data travel as one batch (`hypercache.resp.execution.batch`), and the others run here when it is answered.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.limits import TRANSACTION_MAX_BYTES
+from hypercache.resp.execution.batch import batch_request, is_fit, marks_request
+from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
+from hypercache.resp.execution.internal_request import runs_at_once, submit
+from hypercache.resp.execution.run_as import as_user
+from hypercache.resp.lua.optimistic_run import Attempts
+from hypercache.resp.placement import key_places
+from hypercache.resp.replies import OK, QUEUED, array, error, null_array
+from hypercache.resp.reply_scanner import elements, text_of
+from hypercache.resp.table import Command, command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "transactions"
+_FLAGS: Final = "noscript loading stale fast allow_busy"
+_UNFIT: Final = "ERR '{name}' cannot be part of a transaction on this store"
+AT_ONCE: Final = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
+"""The commands that are never queued."""
+
+
+class Transaction(msgspec.Struct, eq=False):
+    """The commands since MULTI."""
+
+    queued: list[tuple[Command, list[bytes]]] = msgspec.field(default_factory=list)
+    size: int = 0
+    broken: bool = False  # whether one was refused: then EXEC runs none
+
+    def queue(self, entry: Command, request: list[bytes]) -> bytes:
+        """Take a command; return the reply."""
+        if self.broken:
+            return QUEUED
+        self.size += sum(map(len, request))
+        if self.size > TRANSACTION_MAX_BYTES:
+            self.broken = True
+            self.queued = []
+            return error(f"ERR a transaction has at most {TRANSACTION_MAX_BYTES} bytes")
+        self.queued.append((entry, request))
+        return QUEUED
+
+    def has(self, flag: str) -> bool:
+        """Say whether one of the commands has a flag."""
+        return any(flag in entry.flags for entry, _ in self.queued)
+
+
+_command = partial(command, group=_GROUP)
+
+
+@_command("multi", 1, _FLAGS, "Starts a transaction.", since="1.2.0")
+def multi(session: Session, args: list[bytes]) -> bytes:
+    if session.transaction is not None:
+        raise CommandError("ERR MULTI calls can not be nested")
+    session.transaction = Transaction()
+    return OK
+
+
+@_command("discard", 1, _FLAGS, "Discards a transaction.", since="2.0.0")
+def discard(session: Session, args: list[bytes]) -> bytes:
+    """Forget the transaction, and what is watched."""
+    if session.transaction is None:
+        raise CommandError("ERR DISCARD without MULTI")
+    session.transaction = None
+    session.watched = {}
+    return OK
+
+
+@_command("unwatch", 1, _FLAGS, "Forgets about watched keys of a transaction.", since="2.2.0")
+def unwatch(session: Session, args: list[bytes]) -> bytes:
+    session.watched = {}
+    return OK
+
+
+@_command(
+    "watch",
+    -2,
+    _FLAGS,
+    "Monitors changes to keys to determine the execution of a transaction.",
+    keys=(1, -1, 1),
+    since="2.2.0",
+    access="RO",
+)
+def watch(session: Session, args: list[bytes]) -> bytes | None:
+    """Have EXEC run nothing if one of the keys changes until then."""
+    if session.transaction is not None:
+        raise CommandError("ERR WATCH inside MULTI is not allowed")
+    store = session.store
+    keys = [key for key in dict.fromkeys(args[1:]) if (store, key) not in session.watched]
+    if not keys:
+        return OK
+    if runs_at_once(session):
+        for key in keys:
+            session.watched[store, key] = store.mark(key)
+        return OK
+
+    def take(done: Callable[[bytes], None], reply: bytes) -> None:
+        if reply.startswith(b"-"):
+            done(reply)
+            return
+        for key, mark in zip(keys, elements(reply), strict=True):
+            session.watched[store, key] = text_of(mark)
+        done(OK)
+
+    session.later = lambda done: submit(session, marks_request(keys), lambda reply: take(done, reply))
+    return None
+
+
+@_command("exec", 1, "noscript loading stale skip_slowlog", "Executes all commands in a transaction.", since="1.2.0")
+def exec_(session: Session, args: list[bytes]) -> bytes | None:
+    """Run what was queued, and answer the replies; nil where a watched key has changed."""
+    transaction, session.transaction = session.transaction, None
+    watched, session.watched = session.watched, {}
+    if transaction is None:
+        session.watched = watched
+        raise CommandError("ERR EXEC without MULTI")
+    if transaction.broken:
+        raise CommandError("EXECABORT Transaction discarded because of previous errors.")
+    if transaction.has("denyoom") and not session.keyspace.make_room(session.store):
+        raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
+    queued = transaction.queued
+    calls_scripts = any(entry.runs_script for entry, _ in queued)
+    if runs_at_once(session) and all(store.log is None for store, _ in watched):
+        if any(store.mark(key) != mark for (store, key), mark in watched.items()):
+            return null_array(session.resp)
+
+        def run() -> bytes:
+            replies = [_run(session, entry, request) for entry, request in queued]
+            if session.tracking is not None:
+                session.tracking.ran()
+            return array(replies)
+
+        return session.server.aside.run(session, run) if calls_scripts else run()
+    if any(store is not session.store for store, _ in watched):
+        raise CommandError("ERR keys of another store are watched")
+    _check(session, queued)
+    if not watched and all(entry.touches_session for entry, _ in queued):
+        return array([_run(session, entry, request) for entry, request in queued])
+    session.later = lambda done: _run_elsewhere(session, queued, {key: mark for (_, key), mark in watched.items()}, done)
+    return None
+
+
+def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
+    """Run one command of a transaction here."""
+    refusal = _refusal(session, entry, request)
+    if refusal:
+        return error(refusal)
+    if not entry.touches_session and not runs_at_once(session):
+        # SELECT has led to a store of another kind.
+        return error(_UNFIT.format(name=entry.name))
+    reply = perform(session, entry, request)
+    if reply is None:
+        session.later = None
+        return error(_UNFIT.format(name=entry.name))
+    return reply
+
+
+def _refusal(session: Session, entry: Command, request: list[bytes]) -> str:
+    """Return why a queued command may not run any more: its user's rights have changed; empty where it may."""
+    rights = session.account.rights
+    denial = None if rights is None else rights.denial(entry, request)
+    if denial is None:
+        return ""
+    session.server.users.denials.add(session, denial.reason, denial.name, context="multi")
+    return denial.line_in_transaction()
+
+
+def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
+    """Raise CommandError if a queued command spans several slots, chooses another store, or does not fit the store's log."""
+    log = session.store.log
+    for entry, request in queued:
+        if entry.name == "select" or not (entry.touches_session or entry.runs_script or is_fit(session, entry)):
+            raise CommandError("EXECABORT Transaction discarded because of: " + _UNFIT.format(name=entry.name).removeprefix("ERR "))
+        refusal = log.refuses(entry, request) if log is not None and not (entry.touches_session or entry.runs_script) else None
+        if refusal is not None:
+            raise CommandError(refusal)
+
+
+def _run_elsewhere(
+    session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[bytes, bytes], done: Callable[[bytes], None]
+) -> None:
+    """Have the commands on data run as one, then the others here."""
+    refusals = ["" if entry.touches_session else _refusal(session, entry, request) for entry, request in queued]
+    data = [each for each, refusal in zip(queued, refusals, strict=True) if not (each[0].touches_session or refusal)]
+    keys = [request[at] for entry, request in data for at in key_places(entry, request)]
+
+    def answered(reply: bytes) -> None:
+        if not reply.startswith(b"*") or reply == null_array(2):
+            done(reply)
+            return
+        replies = iter(elements(reply))
+
+        def reply_to(entry: Command, request: list[bytes], refusal: str) -> bytes:
+            if refusal:
+                return error(refusal)
+            return _run(session, entry, request) if entry.touches_session else next(replies)
+
+        done(array([reply_to(*each, refusal) for each, refusal in zip(queued, refusals, strict=True)]))
+
+    for entry, _ in data:
+        entry.calls += 1
+    if session.store.log is None or not any(entry.runs_script for entry, _ in data):
+        submit(session, batch_request(watched, keys, [as_user(session, *each) for each in data]), answered)
+        return
+
+    def work(own: Session) -> bytes:
+        assert own.draft is not None, "it is for a store that a log changes"
+        return array([own.draft.call(own, entry, request) or b"" for entry, request in data])
+
+    Attempts(session, watched, work, answered).start(keys)

@@ -1,0 +1,230 @@
+"""The streams family: entries."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_id, parse_range
+from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
+from hypercache.resp.table import command
+from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.streams import LAST, Id, Stream, id_behind, trim_limit
+from hypercache.values.streams import ZERO as FIRST_ID
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_BOTH: Final = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
+
+
+stream_command = partial(command, group="stream", keys=(1, 1, 1), since="5.0.0")
+
+
+class Trim(msgspec.Struct):
+    """What is to be removed: ``MAXLEN|MINID [=|~] threshold [LIMIT count]``. ``most`` and ``lowest`` are those of `Stream.trim`."""
+
+    most: int | None = None
+    lowest: Id | None = None
+    inexact: bool = False  # whether a little too much may stay
+    limit: int = -1  # how many entries may go; -1 where nothing was said
+
+    @property
+    def is_given(self) -> bool:
+        """Whether anything is to be removed."""
+        return self.most is not None or self.lowest is not None
+
+    def read(self, args: list[bytes], at: int) -> int:
+        """Read one option; return the place behind it, or its own where it is none of these."""
+        option, left = args[at].upper(), len(args) - at - 1
+        if option in (b"MAXLEN", b"MINID") and left:
+            if self.is_given:
+                raise CommandError(_BOTH)
+            if left >= 2 and args[at + 1] in (b"~", b"="):
+                at += 1
+                self.inexact = args[at] == b"~"
+            threshold = args[at + 1]
+            if option == b"MINID":
+                self.lowest = parse_id(threshold)
+            else:
+                self.most = parse_int(threshold)
+                if self.most < 0:
+                    raise CommandError("ERR The MAXLEN argument must be >= 0.")
+            return at + 2
+        if option == b"LIMIT" and left:
+            self.limit = parse_int(args[at + 1])
+            if self.limit < 0:
+                raise CommandError("ERR The LIMIT argument must be >= 0.")
+            return at + 2
+        return at
+
+    def check(self) -> None:
+        """Refuse options that do not go together."""
+        if self.limit > 0 and not self.is_given:
+            raise CommandError("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
+        if self.limit >= 0 and not self.inexact:
+            raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
+
+    def apply(self, session: Session, value: Stream) -> int:
+        """Remove entries; return how many went."""
+        if not self.is_given:
+            return 0
+        limit = self.limit
+        if not self.inexact:
+            limit = 0
+        elif limit < 0:
+            limit = trim_limit(session.server.packing)
+        return value.trim(self.most, self.lowest, whole_nodes=self.inexact, limit=limit)
+
+
+@stream_command("xadd", -5, "write denyoom fast", "Appends a new message to a stream.", access="RW update")
+def xadd(session: Session, args: list[bytes]) -> bytes:
+    """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
+    trim, creates = Trim(), True
+    at = 2
+    while at < len(args) and args[at] != b"*":
+        behind = trim.read(args, at)
+        if behind == at:
+            if args[at].upper() != b"NOMKSTREAM":
+                break
+            creates = False
+            behind += 1
+        at = behind
+    if at == len(args):
+        trim.check()
+        raise CommandError("ERR wrong number of arguments for 'xadd' command")
+    milliseconds, _, number = args[at].partition(b"-")
+    chosen: Id | None = None
+    if args[at] != b"*":
+        chosen = parse_id(milliseconds if number == b"*" else args[at])
+    trim.check()
+    row = tuple(args[at + 1 :])
+    if not row or len(row) % 2:
+        raise CommandError("ERR wrong number of arguments for 'xadd' command")
+    given = chosen is not None and number != b"*"
+    if given and chosen == FIRST_ID:
+        raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
+    value = own(session, args[1], Stream)
+    if value is None:
+        if not creates:
+            return nil(session.resp)
+        value = Stream()
+    if value.last_id == LAST:
+        raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
+    entry = chosen if given else _next_id(value, chosen or (session.store.now_ms, 0), choose=chosen is None)
+    if entry is None or entry <= value.last_id:
+        raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+    value.add(entry, row, session.server.packing)
+    trimmed = trim.apply(session, value)
+    by = [b"xadd", args[1], *([b"maxlen", b"%d" % len(value)] if trimmed else []), id_text(entry), *row]
+    changed(session, args[1], value, "t", "xadd", by)
+    return bulk(id_text(entry))
+
+
+def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
+    """Return the id of a new entry at a moment, or, where that may be chosen, behind all others."""
+    last = value.last_id
+    if wanted[0] > last[0] or (wanted[0] < last[0] and not choose):
+        return wanted
+    behind = id_behind(last)
+    return behind if choose or (behind is not None and behind[0] == wanted[0]) else None
+
+
+@stream_command("xtrim", -4, "write", "Deletes messages from the beginning of a stream.", access="RW delete")
+def xtrim(session: Session, args: list[bytes]) -> bytes:
+    """Remove the first entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
+    trim = Trim()
+    at = 2
+    while at < len(args):
+        behind = trim.read(args, at)
+        if behind == at:
+            raise CommandError(SYNTAX_ERROR)
+        at = behind
+    if trim.limit <= 0 and not trim.is_given:
+        raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
+    trim.check()
+    value = own(session, args[1], Stream)
+    removed = 0 if value is None else trim.apply(session, value)
+    if value is not None and removed:
+        changed(session, args[1], value, "t", "xtrim", [b"xtrim", args[1], b"maxlen", b"%d" % len(value)])
+    return integer(removed)
+
+
+@stream_command("xdel", -3, "write fast", "Returns the number of messages after removing them from a stream.", access="RW delete")
+def xdel(session: Session, args: list[bytes]) -> bytes:
+    """Delete entries; answer how many there were."""
+    value = own(session, args[1], Stream)
+    if value is None:
+        return ZERO
+    deleted = sum([value.delete(entry) for entry in [parse_id(each) for each in args[2:]]])
+    if deleted:
+        changed(session, args[1], value, "t", "xdel", args)
+    return integer(deleted)
+
+
+@stream_command("xlen", 2, "readonly fast", "Returns the number of messages in a stream.", access="RO")
+def xlen(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1], Stream)
+    return integer(0 if value is None else len(value))
+
+
+def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, reverse: bool) -> bytes:
+    begin, end = parse_range(first, last)
+    count = -1
+    for at in range(4, len(args), 2):
+        if args[at].upper() != b"COUNT" or at + 1 == len(args):
+            raise CommandError(SYNTAX_ERROR)
+        count = max(0, parse_int(args[at + 1]))
+    value = look_up(session, args[1], Stream)
+    if value is None:
+        return EMPTY_ARRAY
+    return null_array(session.resp) if not count else entries_reply(value.range(begin, end, max(count, 0), reverse=reverse))
+
+
+@stream_command("xrange", -4, "readonly", "Returns the messages from a stream within a range of IDs.")
+def xrange(session: Session, args: list[bytes]) -> bytes:
+    """Answer the entries from one id to another: ``XRANGE key first last [COUNT count]``."""
+    return _range(session, args, args[2], args[3], reverse=False)
+
+
+@stream_command("xrevrange", -4, "readonly", "Returns the messages from a stream within a range of IDs in reverse order.")
+def xrevrange(session: Session, args: list[bytes]) -> bytes:
+    return _range(session, args, args[3], args[2], reverse=True)
+
+
+@stream_command("xsetid", -3, "write denyoom fast", "An internal command for replicating stream values.", access="RW update")
+def xsetid(session: Session, args: list[bytes]) -> bytes:
+    """Set what a stream remembers: ``XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]``."""
+    last_id = parse_id(args[2])
+    added: int | None = None
+    deleted_id = FIRST_ID
+    for at in range(3, len(args), 2):
+        option = args[at].upper()
+        if option not in (b"ENTRIESADDED", b"MAXDELETEDID") or at + 1 == len(args):
+            raise CommandError(SYNTAX_ERROR)
+        if option == b"ENTRIESADDED":
+            added = parse_int(args[at + 1])
+            if added < 0:
+                raise CommandError("ERR entries_added must be positive")
+        else:
+            deleted_id = parse_id(args[at + 1])
+            if last_id < deleted_id:
+                raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    value = own(session, args[1], Stream)
+    if value is None:
+        raise CommandError("ERR no such key")
+    if len(value) and last_id < value.top_id:
+        raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
+    if added is not None and len(value) > added:
+        raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
+    value.last_id = last_id
+    if added is not None:
+        value.added = added
+    if deleted_id != FIRST_ID:
+        value.deleted_id = deleted_id
+    changed(session, args[1], value, "t", "xsetid", args)
+    return OK

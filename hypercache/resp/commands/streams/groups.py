@@ -1,0 +1,356 @@
+"""The streams family: groups of consumers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.streams.entries import stream_command
+from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
+from hypercache.resp.execution.run_at import at_moment
+from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
+from hypercache.resp.table import Command, CommandFunction, command, container
+from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, by_name
+from hypercache.values.streams import ZERO as FIRST_ID
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.session import Session
+
+_CLAIMED_MAX_COUNT: Final = (1 << 63) // 16
+_TRIES_FACTOR: Final = 10
+
+
+def _text(argument: bytes) -> str:
+    return argument.decode("utf-8", "surrogateescape")
+
+
+# XGROUP
+
+
+def _group(name: str, arity: int, summary: str, since: str = "5.0.0") -> Callable[[CommandFunction], Command]:
+    return command(
+        f"xgroup|{name}", arity, "write denyoom", summary, keys=(2, 2, 1), group="stream", since=since, access="RW update"
+    )
+
+
+def _subcommand_error(name: str, container: str) -> CommandError:
+    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP.")
+
+
+def _options(args: list[bytes], *, creates: bool) -> tuple[bool, int]:
+    """Return whether MKSTREAM is among the options behind the id, and what ENTRIESREAD says."""
+    makes, read, at = False, UNKNOWN, 5
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"MKSTREAM" and creates:
+            makes = True
+        elif option == b"ENTRIESREAD" and at + 1 < len(args):
+            at += 1
+            read = parse_int(args[at])
+            if read < UNKNOWN:
+                raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
+        else:
+            raise _subcommand_error(_text(args[1]), "XGROUP")
+        at += 1
+    return makes, read
+
+
+def _stream_of(session: Session, key: bytes) -> Stream:
+    value = own(session, key, Stream)
+    if value is None:
+        raise CommandError(
+            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option "
+            "to create an empty stream automatically."
+        )
+    return value
+
+
+def _group_of(session: Session, key: bytes, name: bytes) -> tuple[Stream, Group]:
+    value = _stream_of(session, key)
+    group = value.groups.get(name)
+    if group is None:
+        raise CommandError(f"NOGROUP No such consumer group '{_text(name)}' for key name '{_text(key)}'")
+    return value, group
+
+
+@_group("create", -5, "Creates a consumer group.")
+def xgroup_create(session: Session, args: list[bytes]) -> bytes:
+    """Make a group: ``XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]``."""
+    makes, read = _options(args, creates=True)
+    value = own(session, args[2], Stream) if makes else _stream_of(session, args[2])
+    last_id = (FIRST_ID if value is None else value.last_id) if args[4] == b"$" else parse_id(args[4])
+    if value is None:
+        value = Stream()
+    if args[3] in value.groups:
+        raise CommandError("BUSYGROUP Consumer Group name already exists")
+    value.groups[args[3]] = Group(last_id, read)
+    changed(session, args[2], value, "t", "xgroup-create", args)
+    return OK
+
+
+@_group("setid", -5, "Sets the last-delivered ID of a consumer group.")
+def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
+    """Have a group go on behind an id: ``XGROUP SETID key group id|$ [ENTRIESREAD count]``."""
+    _, read = _options(args, creates=False)
+    value, group = _group_of(session, args[2], args[3])
+    group.last_id = value.last_id if args[4] == b"$" else parse_bound(args[4])[0]
+    group.entries_read = read
+    changed(session, args[2], value, "t", "xgroup-setid", args)
+    return OK
+
+
+@_group("destroy", 4, "Destroys a consumer group.")
+def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
+    value = _stream_of(session, args[2])
+    if value.groups.pop(args[3], None) is None:
+        return ZERO
+    changed(session, args[2], value, "t", "xgroup-destroy", args)
+    return ONE
+
+
+@_group("createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0")
+def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
+    """Make a consumer; answer whether it is new."""
+    value, group = _group_of(session, args[2], args[3])
+    if args[4] in group.consumers:
+        return ZERO
+    group.consumer(args[4], session.store.now_ms)
+    changed(session, args[2], value, "t", NEW_CONSUMER, at_moment(session, args))
+    return ONE
+
+
+@_group("delconsumer", 5, "Deletes a consumer from a consumer group.")
+def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
+    """Remove a consumer; answer how many entries were pending there."""
+    value, group = _group_of(session, args[2], args[3])
+    pending = group.drop(args[4])
+    if pending is not None:
+        changed(session, args[2], value, "t", "xgroup-delconsumer", args)
+    return integer(pending or 0)
+
+
+xgroup = container(
+    "xgroup",
+    "A container for consumer groups commands.",
+    (xgroup_create, xgroup_setid, xgroup_destroy, xgroup_createconsumer, xgroup_delconsumer),
+    group="stream",
+    since="5.0.0",
+    usage=(
+        "CREATE <key> <groupname> <id|$> [option]",
+        "    Create a new consumer group. Options are:",
+        "    * MKSTREAM",
+        "      Create the empty stream if it does not exist.",
+        "    * ENTRIESREAD entries_read",
+        "      Set the group's entries_read counter (internal use).",
+        "CREATECONSUMER <key> <groupname> <consumer>",
+        "    Create a new consumer in the specified group.",
+        "DELCONSUMER <key> <groupname> <consumer>",
+        "    Remove the specified consumer.",
+        "DESTROY <key> <groupname>",
+        "    Remove the specified group.",
+        "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
+        "    Set the current group ID and entries_read counter.",
+    ),
+)
+
+
+# What is pending
+
+
+@stream_command(
+    "xack", -4, "write fast", "Returns the number of messages that were acknowledged by the consumer group.", access="RW update"
+)
+def xack(session: Session, args: list[bytes]) -> bytes:
+    """Acknowledge entries; answer how many were pending."""
+    value = own(session, args[1], Stream)
+    group = None if value is None else value.groups.get(args[2])
+    if group is None:
+        return ZERO
+    settled = sum([group.settle(entry) for entry in [parse_id(each) for each in args[3:]]])
+    if settled:
+        changed(session, args[1], value, "", "", args)
+    return integer(settled)
+
+
+@stream_command(
+    "xpending", -3, "readonly", "Returns the information and entries from a stream consumer group's pending entries list."
+)
+def xpending(session: Session, args: list[bytes]) -> bytes:
+    """Answer what is pending: ``XPENDING key group [[IDLE milliseconds] first last count [consumer]]``."""
+    if len(args) != 3 and not 6 <= len(args) <= 9:
+        raise CommandError(SYNTAX_ERROR)
+    at, idle_ms, count = 3, 0, 0
+    first = last = FIRST_ID
+    if len(args) > 3:
+        if args[3].upper() == b"IDLE":
+            idle_ms = parse_int(args[4])
+            at = 5
+            if len(args) < 8:
+                raise CommandError(SYNTAX_ERROR)
+        count = max(0, parse_int(args[at + 2]))
+        first, last = parse_range(args[at], args[at + 1])
+    value = look_up(session, args[1], Stream)
+    group = None if value is None else value.groups.get(args[2])
+    if group is None:
+        raise CommandError(f"NOGROUP No such key '{_text(args[1])}' or consumer group '{_text(args[2])}'")
+    if len(args) == 3:
+        return _pending_summary(session, group)
+    pending = group.pending
+    if len(args) > at + 3:
+        consumer = group.consumers.get(args[at + 3])
+        if consumer is None:
+            return EMPTY_ARRAY
+        pending = consumer.pending
+    found: list[bytes] = []
+    now_ms = session.store.now_ms
+    for entry in pending.within(first, last) if count else ():
+        each = pending[entry]
+        if idle_ms and now_ms - each.time_ms < idle_ms:
+            continue
+        elapsed = max(0, now_ms - each.time_ms)
+        found.append(array([bulk(id_text(entry)), bulk(each.consumer), integer(elapsed), integer(each.count)]))
+        if len(found) == count:
+            break
+    return array(found)
+
+
+def _pending_summary(session: Session, group: Group) -> bytes:
+    if not group.pending:
+        return array([ZERO, nil(session.resp), nil(session.resp), null_array(session.resp)])
+    consumers = [
+        array([bulk(name), bulk(b"%d" % len(consumer.pending))]) for name, consumer in by_name(group.consumers) if consumer.pending
+    ]
+    first, last = next(group.pending.within()), group.pending.last_id
+    return array([integer(len(group.pending)), bulk(id_text(first)), bulk(id_text(last)), array(consumers)])
+
+
+def _claimable(session: Session, args: list[bytes]) -> tuple[Stream, Group]:
+    value = own(session, args[1], Stream)
+    group = None if value is None else value.groups.get(args[2])
+    if value is None or group is None:
+        raise CommandError(f"NOGROUP No such key '{_text(args[1])}' or consumer group '{_text(args[2])}'")
+    return value, group
+
+
+class _Claim:
+    """The options of XCLAIM."""
+
+    def __init__(self, now_ms: int) -> None:
+        self.now_ms = now_ms
+        self.time_ms = now_ms
+        self.count = -1
+        self.force = self.just_ids = False
+        self.last_id = FIRST_ID
+
+    def read(self, args: list[bytes], at: int) -> None:
+        while at < len(args):
+            option, left = args[at].upper(), len(args) - at - 1
+            if option == b"FORCE":
+                self.force = True
+            elif option == b"JUSTID":
+                self.just_ids = True
+            elif option in (b"IDLE", b"TIME", b"RETRYCOUNT") and left:
+                at += 1
+                number = parse_int(args[at], f"Invalid {option.decode()} option argument for XCLAIM")
+                if option == b"RETRYCOUNT":
+                    self.count = number
+                else:
+                    time_ms = self.now_ms - number if option == b"IDLE" else number
+                    # Clients may count from another clock: what cannot be is now.
+                    self.time_ms = time_ms if 0 <= time_ms <= self.now_ms else self.now_ms
+            elif option == b"LASTID" and left:
+                at += 1
+                self.last_id = parse_id(args[at])
+            else:
+                raise CommandError(f"ERR Unrecognized XCLAIM option '{_text(args[at])}'")
+            at += 1
+
+
+@stream_command("xclaim", -6, "write fast", "Changes, or acquires, ownership of a message in a consumer group.", access="RW update")
+def xclaim(session: Session, args: list[bytes]) -> bytes:
+    """Take over pending entries: ``XCLAIM key group consumer idle-milliseconds id … [option …]``."""
+    value, group = _claimable(session, args)
+    idle_ms = max(0, parse_int(args[4], "Invalid min-idle-time argument for XCLAIM"))
+    entries: list[Id] = []
+    for argument in args[5:]:
+        try:
+            entries.append(parse_id(argument))
+        except CommandError:
+            break
+    claim = _Claim(session.store.now_ms)
+    claim.read(args, 5 + len(entries))
+    event = "" if args[3] in group.consumers else NEW_CONSUMER
+    touched = claim.last_id > group.last_id
+    group.last_id = max(group.last_id, claim.last_id)
+    found: list[bytes] = []
+    for entry in entries:
+        row, pending = value.get(entry), group.pending.get(entry)
+        if row is None:
+            touched = group.settle(entry) or touched
+            continue
+        if pending is None:
+            if not claim.force:
+                continue
+            pending = Pending(b"", claim.now_ms, 0)
+        elif idle_ms and claim.now_ms - pending.time_ms < idle_ms:
+            continue
+        group.consumer(args[3], claim.now_ms)
+        count = claim.count if claim.count >= 0 else pending.count + (not claim.just_ids)
+        group.deliver(entry, args[3], Pending(args[3], claim.time_ms, count))
+        found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, row)))
+        touched = True
+    if touched:
+        changed(session, args[1], value, "t", event, at_moment(session, args))
+    return array(found)
+
+
+@stream_command(
+    "xautoclaim",
+    -6,
+    "write fast",
+    "Changes, or acquires, ownership of messages in a consumer group as if they were delivered.",
+    since="6.2.0",
+    access="RW delete",
+)
+def xautoclaim(session: Session, args: list[bytes]) -> bytes:
+    """Take over what is pending for long: ``XAUTOCLAIM key group consumer idle-milliseconds first [COUNT count] [JUSTID]``."""
+    idle_ms = max(0, parse_int(args[4], "Invalid min-idle-time argument for XAUTOCLAIM"))
+    first = parse_first(args[5])
+    count, just_ids, at = 100, False, 6
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"COUNT" and at + 1 < len(args):
+            at += 1
+            count = parse_int(args[at], "COUNT must be > 0")
+            if not 0 < count < _CLAIMED_MAX_COUNT:
+                raise CommandError("ERR COUNT must be > 0")
+        elif option == b"JUSTID":
+            just_ids = True
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    value, group = _claimable(session, args)
+    event = "" if args[3] in group.consumers else NEW_CONSUMER
+    now_ms = session.store.now_ms
+    found: list[bytes] = []
+    deleted: list[bytes] = []
+    behind = FIRST_ID
+    for tried, entry in enumerate(group.pending.within(first)):
+        if tried == count * _TRIES_FACTOR or len(found) + len(deleted) == count:
+            behind = entry
+            break
+        row, pending = value.get(entry), group.pending[entry]
+        if row is None:
+            group.settle(entry)
+            deleted.append(bulk(id_text(entry)))
+        elif not idle_ms or now_ms - pending.time_ms >= idle_ms:
+            group.consumer(args[3], now_ms)
+            group.deliver(entry, args[3], Pending(args[3], now_ms, pending.count + (not just_ids)))
+            found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, row)))
+    if found or deleted:
+        changed(session, args[1], value, "t", event, at_moment(session, args))
+    return array([bulk(id_text(behind)), array(found), array(deleted)])

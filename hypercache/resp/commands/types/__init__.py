@@ -1,0 +1,1 @@
+"""Commands for strings, bitmaps, hashes, lists, sets, sorted sets, geospatial indexes and HyperLogLogs."""

@@ -1,0 +1,215 @@
+"""The bitmap family: a value as a row of bits, the first byte's highest bit first."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.limits import WORK_AT_ONCE_BYTES
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
+from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_other
+from hypercache.resp.commands.types.strings import missing_string
+from hypercache.resp.execution.incremental import at_length, whole
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import MINUS_ONE, ONE, ZERO, integer
+from hypercache.resp.table import Walk, command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "bitmap"
+_KEY: Final = (1, 1, 1)
+_BAD_OFFSET: Final = "bit offset is not an integer or out of range"
+_TRIES_COUNT: Final = 3
+
+
+def parse_bit_offset(session: Session, argument: bytes) -> int:
+    """Return a bit offset. Raises CommandError if it is invalid or beyond the longest value."""
+    offset = parse_int(argument, _BAD_OFFSET)
+    if not 0 <= offset >> 3 < session.server.value_max_bytes:
+        raise CommandError(f"ERR {_BAD_OFFSET}")
+    return offset
+
+
+_command = partial(command, group=_GROUP, keys=_KEY)
+
+
+@_command("setbit", 4, "write denyoom", "Sets or clears the bit at offset of the string value.", since="2.2.0")
+def setbit(session: Session, args: list[bytes]) -> bytes:
+    """Set a bit; answer what it was."""
+    offset = parse_bit_offset(session, args[2])
+    if args[3] not in (b"0", b"1"):
+        raise CommandError("ERR bit is not an integer or out of range")
+    store, key = session.store, args[1]
+    place, mask = offset >> 3, 0x80 >> (offset & 7)
+    value = store.peek(key)
+    if type(value) is not bytes:
+        value = missing_string(value)
+    length = len(value)
+    byte = value[place] if place < length else 0
+    changed = byte | mask if args[3] == b"1" else byte & ~mask
+    if changed == byte and place < length:
+        store.touch(key)
+    else:
+        # Where it is long it changes in place, if nobody has it.
+        del value
+        store.patch(key, place, bytes((changed,)), args)
+        notify(session, "$", "setbit", key)
+    return ONE if byte & mask else ZERO
+
+
+@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0")
+def getbit(session: Session, args: list[bytes]) -> bytes:
+    """Answer a bit; behind the value's end it is 0."""
+    offset = parse_bit_offset(session, args[2])
+    value = session.store.get(args[1])
+    if type(value) is not bytes:
+        value = missing_string(value)
+    place = offset >> 3
+    return ONE if place < len(value) and value[place] & 0x80 >> (offset & 7) else ZERO
+
+
+def _counts_bits(args: list[bytes], at: int) -> bool:
+    if len(args) <= at:
+        return False
+    unit = args[at].upper()
+    if unit not in (b"BIT", b"BYTE"):
+        raise CommandError(SYNTAX_ERROR)
+    return unit == b"BIT"
+
+
+def _count(value: bytes, low: int, high: int) -> Walk:
+    """Count the ones among the bits from ``low`` to before ``high``."""
+    if low >= high:
+        return ZERO
+    first, last = low >> 3, (high + 7) >> 3
+    count: int = yield partial(count_ones, value, first, last)
+    before = value[first] >> 8 - (low & 7)
+    behind = value[last - 1] & (1 << (-high & 7)) - 1
+    return integer(count - before.bit_count() - behind.bit_count())
+
+
+@_command("bitcount", -2, "readonly", "Counts the number of set bits in a string.", since="2.6.0")
+def bitcount(session: Session, args: list[bytes]) -> bytes | None:
+    """Count ones: ``BITCOUNT key [start end [BYTE|BIT]]``."""
+    value = session.store.get(args[1])
+    if type(value) is not bytes:
+        missing_string(value)
+        return ZERO
+    if len(args) == 2:
+        return _run(session, args, len(value), _count(value, 0, len(value) * 8))
+    if len(args) not in (4, 5):
+        raise CommandError(SYNTAX_ERROR)
+    start, end = parse_int(args[2]), parse_int(args[3])
+    if start < 0 and end < 0 and start > end:
+        # Redis answers before it reads the unit.
+        return ZERO
+    by_bits = _counts_bits(args, 4)
+    low, high = slice_bounds(start, end, len(value) * 8 if by_bits else len(value))
+    if not by_bits:
+        low, high = low * 8, high * 8
+    return _run(session, args, high - low >> 3, _count(value, low, high))
+
+
+def _run(session: Session, args: list[bytes], size: int, walk: Walk) -> bytes | None:
+    """Work through so many bytes: at once where they are few."""
+    return whole(walk) if size <= WORK_AT_ONCE_BYTES else at_length(session, args, walk)
+
+
+@_command("bitpos", -3, "readonly", "Finds the first set or clear bit in a string.", since="2.8.7")
+def bitpos(session: Session, args: list[bytes]) -> bytes | None:
+    """Find a bit: ``BITPOS key bit [start [end [BYTE|BIT]]]``."""
+    bit = parse_int(args[2])
+    if bit not in (0, 1):
+        raise CommandError("ERR The bit argument must be 1 or 0.")
+    value = session.store.get(args[1])
+    if type(value) is not bytes:
+        missing_string(value)
+        return MINUS_ONE if bit else ZERO
+    if len(args) > 6:
+        raise CommandError(SYNTAX_ERROR)
+    start = parse_int(args[3]) if len(args) > 3 else 0
+    by_bits = False
+    end = -1
+    if len(args) > 4:
+        by_bits = _counts_bits(args, 5)
+        end = parse_int(args[4])
+    length = len(value) * 8 if by_bits else len(value)
+    # Unlike elsewhere, two ends before the value's start mean its first place.
+    low = max(0, start + length if start < 0 else start)
+    high = min(max(0, end + length if end < 0 else end), length - 1) + 1
+    if low >= high:
+        return MINUS_ONE
+    if not by_bits:
+        low, high = low * 8, high * 8
+    # Without an end the value counts as followed by zeros.
+    behind = len(value) * 8 if not bit and len(args) <= 4 else -1
+    return _run(session, args, high - low >> 3, _find(value, bit, low, high, behind))
+
+
+def _find(value: bytes, bit: int, low: int, high: int, otherwise: int) -> Walk:
+    """Find the first such bit from ``low`` to before ``high``."""
+    flip = 0 if bit else 0xFF
+    at, last = low >> 3, (high + 7) >> 3
+    # The first byte alone may count in part only; behind the last bit a find is as good as none.
+    byte = (value[at] ^ flip) & 0xFF >> (low & 7)
+    if not byte:
+        at = yield partial(first_other, value, at + 1, last, flip)
+        if at >= last:
+            return integer(otherwise)
+        byte = value[at] ^ flip
+    place = at * 8 + 8 - byte.bit_length()
+    return integer(place if place < high else otherwise)
+
+
+@_command(
+    "bitop",
+    -4,
+    "write denyoom",
+    "Performs bitwise operations on multiple strings.",
+    keys=(2, -1, 1),
+    since="2.6.0",
+    access="OW update, RO access",
+)
+def bitop(session: Session, args: list[bytes]) -> bytes | None:
+    """Combine values: ``BITOP AND|OR|XOR|NOT destination key …``; answer the result's length."""
+    operation = args[1].upper()
+    if operation not in OPERATIONS:
+        raise CommandError(SYNTAX_ERROR)
+    if operation == b"NOT" and len(args) != 4:
+        raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    values = _values(session.store.get, args[3:])
+    return _run(session, args, sum(map(len, values)), _combine(session, operation, args[2], args[3:], values))
+
+
+def _values(look: Callable[[bytes], bytes | None], keys: list[bytes]) -> list[bytes]:
+    return [value if type(value) is bytes else missing_string(value) for value in map(look, keys)]
+
+
+def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes], values: list[bytes]) -> Walk:
+    """Combine values, which must still be what is under the keys when the result is put there."""
+    for _ in range(_TRIES_COUNT):
+        result: bytes = yield partial(combined, operation, values)
+        # They count as used once.
+        now = _values(session.store.peek, keys)
+        if all(map(_is_same, values, now)):
+            break
+        values = now
+    else:
+        # They change all the time.
+        result = combined(operation, values)
+    length = len(result)
+    if length:
+        session.store.put(target, result)
+        notify(session, "$", "set", target)
+    elif session.store.delete(target):
+        notify(session, "g", "del", target)
+    return integer(length)
+
+
+def _is_same(before: bytes, now: bytes) -> bool:
+    """Say whether a value has not changed: a long one is the same object then."""
+    return before is now or (len(now) <= WORK_AT_ONCE_BYTES and before == now)

@@ -1,0 +1,327 @@
+"""The geo family: places as the scores of a sorted set."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.types.geohash import LATITUDE_MAX, LONGITUDE_MAX, Shape, cell_of, distance, geohash, place_of
+from hypercache.resp.commands.types.scores import parse_double
+from hypercache.resp.commands.types.sorted_sets import zadd
+from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulk_or_nil, integer, nil, null_array
+from hypercache.resp.table import Command, command
+from hypercache.resp.typed import look_up, stored
+from hypercache.values.sorted_sets import SortedSet
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from hypercache.resp.session import Session
+
+_UNITS: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
+
+
+_command = partial(command, group="geo", keys=(1, 1, 1), since="3.2.0")
+
+
+def _place(longitude: bytes, latitude: bytes) -> tuple[float, float]:
+    x, y = parse_double(longitude), parse_double(latitude)
+    if abs(x) > LONGITUDE_MAX or abs(y) > LATITUDE_MAX:
+        raise CommandError(f"ERR invalid longitude,latitude pair {x:f},{y:f}")
+    return x, y
+
+
+def _unit(argument: bytes) -> float:
+    meters = _UNITS.get(argument.upper())
+    if meters is None:
+        raise CommandError("ERR unsupported unit provided. please use M, KM, FT, MI")
+    return meters
+
+
+def _coordinate(resp: int, degrees: float) -> bytes:
+    shown = f"{degrees:.17f}".rstrip("0").rstrip(".").encode()
+    return bulk(shown) if resp == 2 else b",%b\r\n" % shown
+
+
+def _length(meters: float) -> bytes:
+    return bulk(b"%.4f" % meters)
+
+
+@_command("geoadd", -5, "write denyoom", "Adds one or more members to a geospatial index.", access="RW update")
+def geoadd(session: Session, args: list[bytes]) -> bytes:
+    """Set places: ``GEOADD key [NX|XX] [CH] longitude latitude member …``."""
+    at = 2
+    while at < len(args) and args[at].upper() in (b"NX", b"XX", b"CH"):
+        at += 1
+    if (len(args) - at) % 3 or {b"NX", b"XX"} <= {each.upper() for each in args[2:at]}:
+        raise CommandError(SYNTAX_ERROR)
+    request = [b"zadd", *args[1:at]]
+    for first in range(at, len(args), 3):
+        request += (b"%d" % cell_of(*_place(args[first], args[first + 1])).number, args[first + 2])
+    return zadd.function(session, request) or b""
+
+
+def _scores(session: Session, key: bytes) -> Mapping[bytes, float]:
+    return look_up(session, key, SortedSet) or {}
+
+
+@_command("geopos", -2, "readonly", "Returns the longitude and latitude of members from a geospatial index.")
+def geopos(session: Session, args: list[bytes]) -> bytes:
+    value = _scores(session, args[1])
+    return array(
+        [
+            array([_coordinate(session.resp, degrees) for degrees in place_of(value[member])])
+            if member in value
+            else null_array(session.resp)
+            for member in args[2:]
+        ]
+    )
+
+
+@_command("geohash", -2, "readonly", "Returns members from a geospatial index as geohash strings.")
+def geohash_(session: Session, args: list[bytes]) -> bytes:
+    """Answer the places of members as texts that others know."""
+    value = _scores(session, args[1])
+    return array([bulk_or_nil(session.resp, geohash(*place_of(value[each])) if each in value else None) for each in args[2:]])
+
+
+@_command("geodist", -4, "readonly", "Returns the distance between two members of a geospatial index.")
+def geodist(session: Session, args: list[bytes]) -> bytes:
+    """Answer how far two members are from each other: ``GEODIST key member member [unit]``."""
+    if len(args) > 5:
+        raise CommandError(SYNTAX_ERROR)
+    unit = _unit(args[4]) if len(args) == 5 else 1.0
+    value = look_up(session, args[1], SortedSet)
+    if value is None or args[2] not in value or args[3] not in value:
+        return nil(session.resp)
+    return _length(distance(place_of(value[args[2]]), place_of(value[args[3]])) / unit)
+
+
+# Searches
+
+
+class _Search(msgspec.Struct):
+    """What is looked for, and how it is answered."""
+
+    center: tuple[float, float] | None = None
+    radius: float | None = None
+    box: tuple[float, float] | None = None
+    unit: float = 1.0
+    count: int = 0
+    any: bool = False
+    descending: bool | None = None
+    with_distance: bool = False
+    with_score: bool = False
+    with_place: bool = False
+    target: bytes | None = None
+    stores_distance: bool = False
+    from_member: bool = False
+
+    def read_distance(self, radius: bytes, unit: bytes) -> None:
+        length = parse_double(radius, "need numeric radius")
+        if length < 0:
+            raise CommandError("ERR radius cannot be negative")
+        self.unit = _unit(unit)
+        self.radius = length * self.unit
+
+    def read_box(self, width: bytes, height: bytes, unit: bytes) -> None:
+        sides = parse_double(width, "need numeric width"), parse_double(height, "need numeric height")
+        if min(sides) < 0:
+            raise CommandError("ERR height or width cannot be negative")
+        self.unit = _unit(unit)
+        self.box = sides[0] * self.unit, sides[1] * self.unit
+
+    def read_common(self, args: list[bytes], at: int) -> int:
+        """Read an option that every search has; return the place behind it, its own where it is none."""
+        option = args[at].upper()
+        if option == b"WITHDIST":
+            self.with_distance = True
+        elif option == b"WITHHASH":
+            self.with_score = True
+        elif option == b"WITHCOORD":
+            self.with_place = True
+        elif option == b"ANY":
+            self.any = True
+        elif option in (b"ASC", b"DESC"):
+            self.descending = option == b"DESC"
+        elif option == b"COUNT" and at + 1 < len(args):
+            at += 1
+            self.count = parse_int(args[at])
+            if self.count <= 0:
+                raise CommandError("ERR COUNT must be > 0")
+        else:
+            return at
+        return at + 1
+
+    def find(self, value: SortedSet) -> list[tuple[float, float, bytes]]:
+        """Return distance, score and member of each that lies within, in the order that was asked for."""
+        assert self.center is not None, "it was given"
+        width, height = self.box or (None, None)
+        shape = Shape(self.center, self.radius or 0.0, width, height)
+        most = self.count if self.any else 0
+        found: list[tuple[float, float, bytes]] = []
+        for cell in shape.cells():
+            lowest, beyond = cell.scores
+            for score, member in value.between(lowest, beyond):
+                away = shape.distance_within(place_of(score))
+                if away is not None:
+                    found.append((away, score, member))
+                    if len(found) == most:
+                        break
+            if most and len(found) >= most:
+                break
+        if self.descending is not None or (self.count and not self.any):
+            found.sort(key=lambda each: each[0], reverse=bool(self.descending))
+        return found[: self.count or None]
+
+    def answer(self, session: Session, value: SortedSet | None, event: str) -> bytes:
+        """Search, and answer or store what is found."""
+        found = [] if value is None else self.find(value)
+        if self.target is not None:
+            scores = [(member, away / self.unit if self.stores_distance else score) for away, score, member in found]
+            stored(session, self.target, SortedSet(scores), "z", event)
+            return integer(len(found))
+        if not (self.with_distance or self.with_score or self.with_place):
+            return array([bulk(member) for _, _, member in found])
+        return array([self._row(session.resp, *each) for each in found]) if found else EMPTY_ARRAY
+
+    def _row(self, resp: int, away: float, score: float, member: bytes) -> bytes:
+        parts = [bulk(member)]
+        if self.with_distance:
+            parts.append(_length(away / self.unit))
+        if self.with_score:
+            parts.append(integer(int(score)))
+        if self.with_place:
+            parts.append(array([_coordinate(resp, degrees) for degrees in place_of(score)]))
+        return array(parts)
+
+
+def _member_place(value: SortedSet, member: bytes) -> tuple[float, float]:
+    if member not in value:
+        raise CommandError("ERR could not decode requested zset member")
+    return place_of(value[member])
+
+
+def _searching(session: Session, args: list[bytes], first: int, *, stores: bool) -> bytes:
+    """Run GEOSEARCH, whose key stands at a place of the arguments, and the options behind it."""
+    name = args[0].decode(errors="replace")
+    value = look_up(session, args[first], SortedSet)
+    search = _Search(target=args[1] if stores else None)
+    located = False
+    at = first + 1
+    while at < len(args):
+        behind = search.read_common(args, at)
+        option, left = args[at].upper(), len(args) - at - 1
+        if behind != at:
+            at = behind
+        elif option == b"STOREDIST" and stores:
+            search.stores_distance = True
+            at += 1
+        elif option == b"FROMMEMBER" and left and not (located and not search.from_member):
+            search.from_member = located = True
+            if value is not None:
+                search.center = _member_place(value, args[at + 1])
+            at += 2
+        elif option == b"FROMLONLAT" and left >= 2 and not search.from_member:
+            search.center = _place(args[at + 1], args[at + 2])
+            located = True
+            at += 3
+        elif option == b"BYRADIUS" and left >= 2 and search.box is None:
+            search.read_distance(args[at + 1], args[at + 2])
+            at += 3
+        elif option == b"BYBOX" and left >= 3 and search.radius is None:
+            search.read_box(args[at + 1], args[at + 2], args[at + 3])
+            at += 4
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    if stores and (search.with_distance or search.with_score or search.with_place):
+        raise CommandError("ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+    if not located:
+        raise CommandError(f"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
+    if search.radius is None and search.box is None:
+        raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {name}")
+    if search.any and not search.count:
+        raise CommandError("ERR the ANY argument requires COUNT argument")
+    return search.answer(session, value, "geosearchstore")
+
+
+@_command("geosearch", -7, "readonly", "Queries a geospatial index for members inside an area of a box or a circle.", since="6.2.0")
+def geosearch(session: Session, args: list[bytes]) -> bytes:
+    return _searching(session, args, 1, stores=False)
+
+
+@_command(
+    "geosearchstore",
+    -8,
+    "write denyoom",
+    "Queries a geospatial index for members inside an area of a box or a circle, and stores the result.",
+    keys=(1, 2, 1),
+    since="6.2.0",
+    access="OW update, RO access",
+)
+def geosearchstore(session: Session, args: list[bytes]) -> bytes:
+    return _searching(session, args, 2, stores=True)
+
+
+def _within_radius(session: Session, args: list[bytes], *, by_member: bool, stores: bool) -> bytes:
+    """Run one of the older searches: a circle around a place, or a member."""
+    value = look_up(session, args[1], SortedSet)
+    search = _Search()
+    at = 5 if by_member else 6
+    if not by_member:
+        search.center = _place(args[2], args[3])
+    elif value is not None:
+        search.center = _member_place(value, args[2])
+    if value is not None or not by_member:
+        search.read_distance(args[at - 2], args[at - 1])
+    while at < len(args):
+        behind = search.read_common(args, at)
+        if behind == at:
+            if args[at].upper() not in (b"STORE", b"STOREDIST") or not stores or at + 1 == len(args):
+                raise CommandError(SYNTAX_ERROR)
+            search.target, search.stores_distance = args[at + 1], args[at].upper() == b"STOREDIST"
+            behind = at + 2
+        at = behind
+    if search.target is not None and (search.with_distance or search.with_score or search.with_place):
+        raise CommandError("ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+    if search.any and not search.count:
+        raise CommandError("ERR the ANY argument requires COUNT argument")
+    return search.answer(session, value, "georadiusstore")
+
+
+def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: bool) -> Command:
+    first = 5 if by_member else 6
+
+    def keys_of(request: Sequence[bytes]) -> Sequence[int]:
+        targets = [at + 1 for at in range(first, len(request) - 1) if stores and request[at].upper() in (b"STORE", b"STOREDIST")]
+        return [1, *targets[-1:]]
+
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        return _within_radius(session, args, by_member=by_member, stores=stores)
+
+    return command(
+        name,
+        -first,
+        "write denyoom" if stores else "readonly",
+        summary,
+        find_keys=keys_of,
+        group="geo",
+        since=since,
+        access="RO access, OW update" if stores else "",
+    )(answer)
+
+
+georadius = _radius(
+    "georadius", "3.2.0", "Queries an index for members within a distance from a coordinate.", by_member=False, stores=True
+)
+georadius_ro = _radius("georadius_ro", "3.2.10", "Does as GEORADIUS, and stores nothing.", by_member=False, stores=False)
+georadiusbymember = _radius(
+    "georadiusbymember", "3.2.0", "Queries an index for members within a distance from a member.", by_member=True, stores=True
+)
+georadiusbymember_ro = _radius(
+    "georadiusbymember_ro", "3.2.10", "Does as GEORADIUSBYMEMBER, and stores nothing.", by_member=True, stores=False
+)

@@ -1,0 +1,319 @@
+"""Expiry of single fields of hashes, as Redis 7.4 and 8 have it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import EXPIRY_UNITS, GETEX_OPTIONS, parse_int
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import ONE, ZERO, array, bulk_or_nil, integer
+from hypercache.resp.table import Command, CommandFunction, command
+from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.expiring_hashes import deadline_of, expire_at, expiring, persist
+from hypercache.values.hashes import Hash
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from hypercache.resp.session import Session
+
+_LATEST_MS: Final = (1 << 46) - 1
+"""No field expires later, in Redis either."""
+
+_ABSENT: Final = -2
+_NEVER: Final = -1
+_REFUSED, _DONE, _DELETED = range(3)
+_CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
+_NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"
+_ONE_EXPIRY: Final = "ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified"
+
+
+def _of_fields(
+    name: str, arity: int, flags: str, summary: str, since: str = "7.4.0", access: str = "RW update"
+) -> Callable[[CommandFunction], Command]:
+    return command(
+        name,
+        arity,
+        flags,
+        summary,
+        keys=(1, 1, 1),
+        group="hash",
+        since=since,
+        access=access,
+        wants=None if "readonly" in flags else lambda request: "FIELDS",
+    )
+
+
+# Arguments
+
+
+def _moment(argument: bytes, now_ms: int, name: str, *, seconds: bool, relative: bool) -> int:
+    amount = parse_int(argument)
+    if amount < 0:
+        raise CommandError("ERR invalid expire time, must be >= 0")
+    moment = (amount * 1000 if seconds else amount) + (now_ms if relative else 0)
+    if moment > _LATEST_MS:
+        raise CommandError(f"ERR invalid expire time in '{name}' command")
+    # 0 means that a field never expires.
+    return max(1, moment)
+
+
+def _option_moment(option: bytes, argument: bytes, now_ms: int, name: str) -> int:
+    seconds, relative = EXPIRY_UNITS[option]
+    return _moment(argument, now_ms, name, seconds=seconds, relative=relative)
+
+
+def _count(argument: bytes, refusal: str) -> int:
+    count = parse_int(argument, refusal)
+    if count < 1:
+        raise CommandError(f"ERR {refusal}")
+    return count
+
+
+def _fields(args: list[bytes], at: int, refusal: str = "Number of fields must be a positive integer") -> list[bytes]:
+    """Return the fields of ``FIELDS numfields field [field …]``, which begins at a place and is the rest."""
+    if len(args) < at + 2 or args[at].upper() != b"FIELDS":
+        raise CommandError(_NO_FIELDS)
+    fields = args[at + 2 :]
+    if _count(args[at + 1], refusal) != len(fields):
+        raise CommandError("ERR The `numfields` parameter must match the number of arguments")
+    return fields
+
+
+# What they do
+
+
+def _numbers(numbers: Iterable[int]) -> bytes:
+    return array([integer(number) for number in numbers])
+
+
+def _told(name: bytes, key: bytes, options: Sequence[bytes], fields: Sequence[bytes]) -> list[bytes]:
+    return [name, key, *options, b"FIELDS", b"%d" % len(fields), *fields]
+
+
+def _found(value: Hash | None, fields: Iterable[bytes]) -> dict[bytes, bytes]:
+    return {} if value is None else {field: value[field] for field in fields if field in value}
+
+
+def _remove(session: Session, key: bytes, value: Hash, fields: Sequence[bytes]) -> None:
+    for field in fields:
+        value.discard(field)
+    changed(session, key, value, "h", "hdel", [b"HDEL", key, *fields])
+
+
+def _end(session: Session, key: bytes, value: Hash, fields: Sequence[bytes], moment: int) -> None:
+    """Have fields that are there expire; at once, where their time has come."""
+    if moment <= session.store.now_ms:
+        _remove(session, key, value, fields)
+        return
+    value = expiring(value)
+    for field in fields:
+        expire_at(value, field, moment)
+    changed(session, key, value, "h", "hexpire", _told(b"HPEXPIREAT", key, (b"%d" % moment,), fields))
+
+
+def _persist(session: Session, key: bytes, value: Hash, fields: Iterable[bytes]) -> None:
+    kept = [field for field in fields if persist(value, field)]
+    if kept:
+        changed(session, key, value, "h", "hpersist", _told(b"HPERSIST", key, (), kept))
+
+
+def _is_met(condition: bytes, before: int, moment: int) -> bool:
+    """Say whether a field may get a deadline in the place of another, 0 for none."""
+    if condition in (b"NX", b"XX"):
+        return bool(before) == (condition == b"XX")
+    if condition == b"GT":
+        return 0 < before < moment
+    return condition != b"LT" or not before or moment < before
+
+
+def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+    def expire(session: Session, args: list[bytes]) -> bytes:
+        value = own(session, args[1], Hash)
+        now_ms = session.store.now_ms
+        moment = _moment(args[2], now_ms, name, seconds=seconds, relative=relative)
+        condition = args[3].upper()
+        has_condition = condition in _CONDITIONS
+        fields = _fields(args, 4 if has_condition else 3, "Parameter `numFields` should be greater than 0")
+        if value is None:
+            return _numbers([_ABSENT] * len(fields))
+        chosen: dict[bytes, None] = {}
+        replies = []
+        for field in fields:
+            if field not in value or (field in chosen and moment <= now_ms):
+                replies.append(_ABSENT)
+            elif _is_met(condition if has_condition else b"", moment if field in chosen else deadline_of(value, field), moment):
+                chosen[field] = None
+                replies.append(_DELETED if moment <= now_ms else _DONE)
+            else:
+                replies.append(_REFUSED)
+        if chosen:
+            _end(session, args[1], value, list(chosen), moment)
+        return _numbers(replies)
+
+    return _of_fields(name, -6, "write denyoom fast", summary)(expire)
+
+
+HEXPIRE = _setter("hexpire", "Set expiry for hash field using relative time to expire (seconds)", seconds=True, relative=True)
+HPEXPIRE = _setter(
+    "hpexpire", "Set expiry for hash field using relative time to expire (milliseconds)", seconds=False, relative=True
+)
+HEXPIREAT = _setter(
+    "hexpireat", "Set expiry for hash field using an absolute Unix timestamp (seconds)", seconds=True, relative=False
+)
+HPEXPIREAT = _setter(
+    "hpexpireat", "Set expiry for hash field using an absolute Unix timestamp (milliseconds)", seconds=False, relative=False
+)
+
+
+def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+    def ttl(session: Session, args: list[bytes]) -> bytes:
+        value = look_up(session, args[1], Hash)
+        # The time of a store of a log is that of its last entry, which may be long ago.
+        since = max(session.store.now_ms, session.keyspace.now_ms) if relative else 0
+
+        def shown(field: bytes) -> int:
+            if value is None or field not in value:
+                return _ABSENT
+            deadline = deadline_of(value, field)
+            if not deadline:
+                return _NEVER
+            left = max(0, deadline - since)
+            return -(-left // 1000) if seconds else left
+
+        return _numbers(map(shown, _fields(args, 2)))
+
+    return _of_fields(name, -5, "readonly fast", summary, access="RO access")(ttl)
+
+
+HTTL = _getter("httl", "Returns the TTL in seconds of a hash field.", seconds=True, relative=True)
+HPTTL = _getter("hpttl", "Returns the TTL in milliseconds of a hash field.", seconds=False, relative=True)
+HEXPIRETIME = _getter(
+    "hexpiretime", "Returns the expiration time of a hash field as a Unix timestamp, in seconds.", seconds=True, relative=False
+)
+HPEXPIRETIME = _getter(
+    "hpexpiretime", "Returns the expiration time of a hash field as a Unix timestamp, in msec.", seconds=False, relative=False
+)
+
+
+@_of_fields("hpersist", -5, "write fast", "Removes the expiration time for each specified field")
+def hpersist(session: Session, args: list[bytes]) -> bytes:
+    """Answer of each field whether it would have expired, which it does no more."""
+    value = own(session, args[1], Hash)
+    fields = _fields(args, 2)
+    if value is None:
+        return _numbers([_ABSENT] * len(fields))
+    found: dict[bytes, None] = {}
+    replies = []
+    for field in fields:
+        expires = deadline_of(value, field) > 0 and field not in found
+        replies.append(_DONE if expires else _NEVER if field in value else _ABSENT)
+        if expires:
+            found[field] = None
+    _persist(session, args[1], value, found)
+    return _numbers(replies)
+
+
+@_of_fields("hgetdel", -5, "write fast", "Returns the value of a field and deletes it from the hash.", "8.0.0", "RW access delete")
+def hgetdel(session: Session, args: list[bytes]) -> bytes:
+    """Answer what is under fields, and remove them."""
+    value = own(session, args[1], Hash)
+    fields = _fields(args, 2)
+    # A field that is named twice is gone the second time.
+    found = _found(value, fields)
+    if value is not None and found:
+        _remove(session, args[1], value, list(found))
+    return array([bulk_or_nil(session.resp, found.pop(field, None)) for field in fields])
+
+
+@_of_fields(
+    "hgetex",
+    -5,
+    "write fast",
+    "Get the value of one or more fields of a given hash key, and optionally set their expiration.",
+    "8.0.0",
+    "RW access update",
+)
+def hgetex(session: Session, args: list[bytes]) -> bytes:
+    """Answer what is under fields: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field [field …]``."""
+    value = own(session, args[1], Hash)
+    option, at, moment = args[2].upper(), 2, 0
+    if option in GETEX_OPTIONS:
+        at = 3
+        if option in EXPIRY_UNITS:
+            moment = _option_moment(option, args[3], session.store.now_ms, "hgetex")
+            at = 4
+        if at < len(args) and args[at].upper() in GETEX_OPTIONS:
+            raise CommandError(_ONE_EXPIRY.format("PERSIST"))
+    fields = _fields(args, at)
+    found = _found(value, fields)
+    if value is not None and found and moment:
+        _end(session, args[1], value, list(found), moment)
+    elif value is not None and at == 3:
+        _persist(session, args[1], value, found)
+    return array([bulk_or_nil(session.resp, found.get(field)) for field in fields])
+
+
+def _setex_options(session: Session, args: list[bytes]) -> tuple[bytes, bytes, int, list[bytes]]:
+    """Return FNX or FXX or nothing; KEEPTTL or a unit or nothing; the moment; fields and values in turn."""
+    condition = expiry = b""
+    moment, at = 0, 2
+    while at < len(args) and args[at].upper() != b"FIELDS":
+        option = args[at].upper()
+        at += 1
+        if option in (b"FNX", b"FXX"):
+            if condition:
+                raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
+            condition = option
+        elif option == b"KEEPTTL" or option in EXPIRY_UNITS:
+            if expiry:
+                raise CommandError(_ONE_EXPIRY.format("KEEPTTL"))
+            expiry = option
+            if option in EXPIRY_UNITS:
+                if at == len(args):
+                    raise CommandError("ERR missing expire time")
+                moment = _option_moment(option, args[at], session.store.now_ms, "hsetex")
+                at += 1
+        else:
+            raise CommandError(f"ERR unknown argument: {args[at - 1].decode('utf-8', 'surrogateescape')}")
+    if len(args) < at + 2:
+        raise CommandError("ERR missing FIELDS argument")
+    pairs = args[at + 2 :]
+    if 2 * _count(args[at + 1], "invalid number of fields") != len(pairs):
+        raise CommandError("ERR wrong number of arguments")
+    return condition, expiry, moment, pairs
+
+
+@_of_fields(
+    "hsetex",
+    -6,
+    "write denyoom fast",
+    "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
+    "8.0.0",
+)
+def hsetex(session: Session, args: list[bytes]) -> bytes:
+    """Set fields: ``HSETEX key [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value [field value …]``."""
+    condition, expiry, moment, pairs = _setex_options(session, args)
+    value = own(session, args[1], Hash)
+    if value is None:
+        value = Hash()
+    fields = list(dict.fromkeys(pairs[::2]))
+    there = [field in value for field in fields]
+    if (condition == b"FNX" and any(there)) or (condition == b"FXX" and not all(there)):
+        return ZERO
+    if moment and moment <= session.store.now_ms:
+        notify(session, "h", "hset", args[1])
+        _remove(session, args[1], value, fields)
+        return ONE
+    write = value.amend if expiry == b"KEEPTTL" else value.put
+    for at in range(0, len(pairs), 2):
+        write(pairs[at], pairs[at + 1])
+    value = expiring(value) if moment else value
+    for field in fields if moment else ():
+        expire_at(value, field, moment)
+    options = (b"PXAT", b"%d" % moment) if moment else (b"KEEPTTL",) if expiry else ()
+    changed(session, args[1], value, "h", "hset", [b"HSETEX", args[1], *options, b"FIELDS", b"%d" % (len(pairs) // 2), *pairs])
+    if moment:
+        notify(session, "h", "hexpire", args[1])
+    return ONE

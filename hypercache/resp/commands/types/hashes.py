@@ -1,0 +1,186 @@
+"""The hashes family."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, add_floats, parse_float, parse_int
+from hypercache.resp.commands.types.scan import scan
+from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_or_nil, bulks, integer, mapping, nil
+from hypercache.resp.table import command
+from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.hashes import Hash
+from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.resp.session import Session
+
+
+_command = partial(command, group="hash", keys=(1, 1, 1), since="2.0.0")
+
+
+def _fields(session: Session, key: bytes) -> Mapping[bytes, bytes]:
+    """Return a hash to be read; one that is missing is empty."""
+    return look_up(session, key, Hash) or _EMPTY
+
+
+_EMPTY: Final[Mapping[bytes, bytes]] = {}
+_READ: Final = "readonly fast"
+_WRITE: Final = "write denyoom fast"
+
+
+def _set(session: Session, args: list[bytes], name: str) -> int:
+    if len(args) % 2:
+        raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+    value = own(session, args[1], Hash)
+    if value is None:
+        value = Hash()
+    new = sum([value.put(args[at], args[at + 1]) for at in range(2, len(args), 2)])
+    changed(session, args[1], value, "h", "hset", args)
+    return new
+
+
+@_command("hset", -4, _WRITE, "Creates or modifies the value of a field in a hash.", access="RW update")
+def hset(session: Session, args: list[bytes]) -> bytes:
+    """Set fields; answer how many are new."""
+    return integer(_set(session, args, "hset"))
+
+
+@_command("hmset", -4, _WRITE, "Sets the values of multiple fields.", access="RW update")
+def hmset(session: Session, args: list[bytes]) -> bytes:
+    _set(session, args, "hmset")
+    return OK
+
+
+@_command("hsetnx", 4, _WRITE, "Sets the value of a field in a hash only when the field doesn't exist.", access="RW insert")
+def hsetnx(session: Session, args: list[bytes]) -> bytes:
+    value = own(session, args[1], Hash)
+    if value is None:
+        value = Hash()
+    elif args[2] in value:
+        return ZERO
+    value.put(args[2], args[3])
+    changed(session, args[1], value, "h", "hset", args)
+    return ONE
+
+
+@_command("hget", 3, _READ, "Returns the value of a field in a hash.")
+def hget(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1], Hash)
+    return bulk_or_nil(session.resp, None if value is None else value.get(args[2]))
+
+
+@_command("hmget", -3, _READ, "Returns the values of all fields in a hash.")
+def hmget(session: Session, args: list[bytes]) -> bytes:
+    value = _fields(session, args[1])
+    return array([bulk_or_nil(session.resp, value.get(field)) for field in args[2:]])
+
+
+@_command("hgetall", 2, "readonly", "Returns all fields and values in a hash.")
+def hgetall(session: Session, args: list[bytes]) -> bytes:
+    value = _fields(session, args[1])
+    return mapping(session.resp, [(bulk(field), bulk(text)) for field, text in value.items()])
+
+
+@_command("hkeys", 2, "readonly", "Returns all fields in a hash.")
+def hkeys(session: Session, args: list[bytes]) -> bytes:
+    return bulks(list(_fields(session, args[1])))
+
+
+@_command("hvals", 2, "readonly", "Returns all values in a hash.")
+def hvals(session: Session, args: list[bytes]) -> bytes:
+    return bulks(list(_fields(session, args[1]).values()))
+
+
+@_command("hlen", 2, _READ, "Returns the number of fields in a hash.", access="RO")
+def hlen(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(_fields(session, args[1])))
+
+
+@_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO")
+def hexists(session: Session, args: list[bytes]) -> bytes:
+    return ONE if args[2] in _fields(session, args[1]) else ZERO
+
+
+@_command("hstrlen", 3, _READ, "Returns the length of the value of a field.", since="3.2.0", access="RO")
+def hstrlen(session: Session, args: list[bytes]) -> bytes:
+    """Answer how long a value is, 0 where there is none."""
+    return integer(len(_fields(session, args[1]).get(args[2], b"")))
+
+
+@_command("hdel", -3, "write fast", "Deletes one or more fields and their values from a hash.", access="RW delete")
+def hdel(session: Session, args: list[bytes]) -> bytes:
+    """Remove fields; answer how many were there."""
+    value = own(session, args[1], Hash)
+    removed = 0 if value is None else sum([value.discard(field) for field in args[2:]])
+    if removed:
+        changed(session, args[1], value, "h", "hdel", args)
+    return integer(removed)
+
+
+@_command("hincrby", 4, _WRITE, "Increments the integer value of a field in a hash by a number.")
+def hincrby(session: Session, args: list[bytes]) -> bytes:
+    by = parse_int(args[3])
+    value = own(session, args[1], Hash)
+    if value is None:
+        value = Hash()
+    total = parse_int(value.get(args[2], b"0"), "hash value is not an integer") + by
+    if not INT64_MIN <= total <= INT64_MAX:
+        raise CommandError("ERR increment or decrement would overflow")
+    value.amend(args[2], b"%d" % total)
+    changed(session, args[1], value, "h", "hincrby", args)
+    return integer(total)
+
+
+@_command("hincrbyfloat", 4, _WRITE, "Increments the floating point value of a field by a number.", since="2.6.0")
+def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
+    """Add to a number, with the precision of Redis' long double."""
+    if parse_float(args[3]) is None:
+        raise CommandError("ERR value is NaN or Infinity")
+    value = own(session, args[1], Hash)
+    if value is None:
+        value = Hash()
+    held = value.get(args[2], b"0")
+    try:
+        parse_float(held)
+    except CommandError:
+        raise CommandError("ERR hash value is not a float") from None
+    total = add_floats(held, args[3])
+    value.amend(args[2], total)
+    changed(session, args[1], value, "h", "hincrbyfloat", args)
+    return bulk(total)
+
+
+@_command("hscan", -3, "readonly", "Iterates over fields and values of a hash.", since="2.8.0")
+def hscan(session: Session, args: list[bytes]) -> bytes:
+    """Answer the next cursor, some fields and their values."""
+    return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]))
+
+
+@_command("hrandfield", -2, "readonly", "Returns one or more random fields from a hash.", since="6.2.0")
+def hrandfield(session: Session, args: list[bytes]) -> bytes:
+    """Answer fields by chance: ``HRANDFIELD key [count [WITHVALUES]]``."""
+    if len(args) == 2:
+        value = look_up(session, args[1], Hash)
+        return nil(session.resp) if value is None else bulk(session.server.rng.choice(value.fields))
+    count = parse_int(args[2])
+    with_values = len(args) == 4 and args[3].upper() == b"WITHVALUES"
+    if len(args) > 3 and not with_values:
+        raise CommandError(SYNTAX_ERROR)
+    if abs(count) > INT64_MAX // (2 if with_values else 1):
+        raise CommandError("ERR value is out of range")
+    value = look_up(session, args[1], Hash)
+    if value is None or not count:
+        return EMPTY_ARRAY
+    if count < -DRAWN_MAX_COUNT:
+        raise CommandError("ERR value is out of range")
+    chosen = drawn(session.server.rng, value.fields, count)
+    if not with_values:
+        return bulks(chosen)
+    if session.resp == 2:
+        return bulks([text for field in chosen for text in (field, value[field])])
+    return array([bulks([field, value[field]]) for field in chosen])

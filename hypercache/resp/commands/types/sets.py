@@ -1,0 +1,227 @@
+"""The sets family."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.types.lists import counted_keys, positive
+from hypercache.resp.commands.types.scan import scan
+from hypercache.resp.replies import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, integer, nil, set_of
+from hypercache.resp.table import Command, command
+from hypercache.resp.typed import changed, look_up, own, stored
+from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+from hypercache.values.sets import Set
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+
+    from hypercache.resp.session import Session
+
+    Combine = Callable[[Session, Sequence[bytes]], list[bytes]]
+
+_GROUP: Final = "set"
+
+
+_command = partial(command, group=_GROUP, keys=(1, 1, 1))
+
+
+@_command("sadd", -3, "write denyoom fast", "Adds one or more members to a set.", access="RW insert")
+def sadd(session: Session, args: list[bytes]) -> bytes:
+    """Add members; answer how many are new."""
+    value = own(session, args[1], Set)
+    if value is None:
+        value = Set()
+    added = sum([value.put(member) for member in args[2:]])
+    if added:
+        changed(session, args[1], value, "s", "sadd", args)
+    return integer(added)
+
+
+@_command("srem", -3, "write fast", "Removes one or more members from a set.", access="RW delete")
+def srem(session: Session, args: list[bytes]) -> bytes:
+    """Remove members; answer how many were there."""
+    value = own(session, args[1], Set)
+    removed = 0 if value is None else sum([value.discard(member) for member in args[2:]])
+    if removed:
+        changed(session, args[1], value, "s", "srem", args)
+    return integer(removed)
+
+
+@_command("scard", 2, "readonly fast", "Returns the number of members in a set.", access="RO")
+def scard(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(look_up(session, args[1], Set) or ()))
+
+
+@_command("sismember", 3, "readonly fast", "Determines whether a member belongs to a set.", access="RO")
+def sismember(session: Session, args: list[bytes]) -> bytes:
+    return ONE if args[2] in (look_up(session, args[1], Set) or ()) else ZERO
+
+
+@_command("smismember", -3, "readonly fast", "Determines whether multiple members belong to a set.", since="6.2.0")
+def smismember(session: Session, args: list[bytes]) -> bytes:
+    value: Collection[bytes] = look_up(session, args[1], Set) or ()
+    return array([ONE if member in value else ZERO for member in args[2:]])
+
+
+@_command("smembers", 2, "readonly", "Returns all members of a set.")
+def smembers(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1], Set)
+    return _set_reply(session, [] if value is None else value.shown(session.server.packing))
+
+
+def _set_reply(session: Session, members: Sequence[bytes]) -> bytes:
+    return set_of(session.resp, [bulk(member) for member in members])
+
+
+@_command("sscan", -3, "readonly", "Iterates over members of a set.", since="2.8.0")
+def sscan(session: Session, args: list[bytes]) -> bytes:
+    return scan(session, args, Set, lambda value: value, lambda value, member: (member,))
+
+
+@_command("srandmember", -2, "readonly", "Returns one or more random members from a set.")
+def srandmember(session: Session, args: list[bytes]) -> bytes:
+    """Answer members by chance: ``SRANDMEMBER key [count]``."""
+    if len(args) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    if len(args) == 2:
+        value = look_up(session, args[1], Set)
+        return nil(session.resp) if value is None else bulk(session.server.rng.choice(value))
+    count = parse_int(args[2])
+    value = look_up(session, args[1], Set)
+    if value is None:
+        return EMPTY_ARRAY
+    if count < -DRAWN_MAX_COUNT:
+        raise CommandError("ERR value is out of range")
+    return bulks(drawn(session.server.rng, value, count))
+
+
+@_command("spop", -2, "write fast", "Returns one or more random members from a set after removing them.", access="RW access delete")
+def spop(session: Session, args: list[bytes]) -> bytes:
+    """Take members by chance: ``SPOP key [count]``."""
+    if len(args) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    count = positive(args[2]) if len(args) == 3 else None
+    value = own(session, args[1], Set)
+    if value is None:
+        return nil(session.resp) if count is None else _set_reply(session, [])
+    taken = drawn(session.server.rng, value, 1 if count is None else count)
+    for member in taken:
+        value.discard(member)
+    if taken:
+        changed(session, args[1], value, "s", "spop", [b"srem", args[1], *taken])
+    return bulk(taken[0]) if count is None else _set_reply(session, taken)
+
+
+@_command("smove", 4, "write fast", "Moves a member from one set to another.", keys=(1, 2, 1), access="RW access delete, RW insert")
+def smove(session: Session, args: list[bytes]) -> bytes:
+    _, source, target, member = args
+    value = own(session, source, Set)
+    if value is None:
+        return ZERO
+    other = value if source == target else own(session, target, Set)
+    if member not in value:
+        return ZERO
+    if source == target:
+        return ONE
+    value.discard(member)
+    changed(session, source, value, "s", "srem", [b"srem", source, member])
+    if other is None:
+        other = Set()
+    if other.put(member):
+        changed(session, target, other, "s", "sadd", [b"sadd", target, member])
+    return ONE
+
+
+# Of several sets
+
+
+def _found(session: Session, keys: Sequence[bytes]) -> list[Set | None]:
+    """Return the sets under keys: of each it is known that it is one before any is used."""
+    return [look_up(session, key, Set) for key in keys]
+
+
+def _intersection(session: Session, keys: Sequence[bytes], most: int = 0) -> list[bytes]:
+    values = _found(session, keys)
+    sets = [value for value in values if value is not None]
+    if len(sets) < len(values):
+        return []
+    smallest = min(sets, key=len)
+    others = [each for each in sets if each is not smallest]
+    common: list[bytes] = []
+    for member in smallest.shown(session.server.packing):
+        if all(member in each for each in others):
+            common.append(member)
+            if len(common) == most:
+                break
+    return common
+
+
+def _union(session: Session, keys: Sequence[bytes]) -> list[bytes]:
+    return list(dict.fromkeys(member for value in _found(session, keys) for member in value or ()))
+
+
+def _difference(session: Session, keys: Sequence[bytes]) -> list[bytes]:
+    first, *others = _found(session, keys)
+    return [member for member in first or () if not any(member in (each or ()) for each in others)]
+
+
+def _combining(name: str, summary: str, combine: Combine) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        return _set_reply(session, Set(combine(session, args[1:])).shown(session.server.packing))
+
+    declare = command(name, -2, "readonly", summary, keys=(1, -1, 1), group=_GROUP)
+    return declare(answer)
+
+
+def _storing(name: str, summary: str, combine: Combine) -> Command:
+    def store(session: Session, args: list[bytes]) -> bytes:
+        value = Set(combine(session, args[2:]))
+        stored(session, args[1], value, "s", name)
+        return integer(len(value))
+
+    access = "RW update, RO access" if name == "sinterstore" else "OW update, RO access"
+    return command(name, -3, "write denyoom", summary, keys=(1, -1, 1), group=_GROUP, access=access)(store)
+
+
+sinter = _combining("sinter", "Returns the intersect of multiple sets.", _intersection)
+sunion = _combining("sunion", "Returns the union of multiple sets.", _union)
+sdiff = _combining("sdiff", "Returns the difference of multiple sets.", _difference)
+sinterstore = _storing("sinterstore", "Stores the intersect of multiple sets in a key.", _intersection)
+sunionstore = _storing("sunionstore", "Stores the union of multiple sets in a key.", _union)
+sdiffstore = _storing("sdiffstore", "Stores the difference of multiple sets in a key.", _difference)
+
+
+def counted(args: list[bytes], place: int, refusal: str = "numkeys should be greater than 0") -> int:
+    """Return the number of keys that an argument gives. Raises CommandError if it is below 1 or exceeds the arguments."""
+    try:
+        count = parse_int(args[place])
+    except CommandError:
+        count = 0
+    if count <= 0:
+        raise CommandError(f"ERR {refusal}")
+    if count > len(args) - place - 1:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    return count
+
+
+@_command(
+    "sintercard",
+    -3,
+    "readonly",
+    "Returns the number of members of the intersect of multiple sets.",
+    keys=(0, 0, 0),
+    since="7.0.0",
+    find_keys=counted_keys(1),
+)
+def sintercard(session: Session, args: list[bytes]) -> bytes:
+    """Answer how many members sets have in common: ``SINTERCARD numkeys key … [LIMIT limit]``."""
+    end = 2 + counted(args, 1)
+    most = 0
+    for at in range(end, len(args), 2):
+        if args[at].upper() != b"LIMIT" or at + 1 == len(args):
+            raise CommandError(SYNTAX_ERROR)
+        most = positive(args[at + 1], "LIMIT can't be negative")
+    return integer(len(_intersection(session, args[2:end], most)))

@@ -1,0 +1,425 @@
+"""The sorted sets family: what is about one of them."""
+
+from __future__ import annotations
+
+from functools import partial
+from math import isnan
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.types.lists import counted_keys, first_of_several, parse_timeout, positive, waits
+from hypercache.resp.commands.types.scan import scan
+from hypercache.resp.commands.types.scores import Range, by_rank, by_score, by_text, pairs_reply, parse_double
+from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, integer, nil, null_array
+from hypercache.resp.table import Command, command
+from hypercache.resp.typed import changed, look_up, own, stored
+from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+from hypercache.values.sorted_sets import SortedSet
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.session import Session
+
+    FindRange = Callable[[bytes, bytes, SortedSet | None], Range]
+
+_GROUP: Final = "sorted-set"
+_OPTIONS: Final = frozenset((b"NX", b"XX", b"CH", b"INCR", b"GT", b"LT"))
+
+
+_command = partial(command, group=_GROUP, keys=(1, 1, 1), since="1.2.0")
+
+
+def score_text(score: float) -> bytes:
+    """Return a score as a command takes it, without a loss."""
+    return repr(score).encode()
+
+
+def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], options: set[bytes]) -> bytes:
+    """Set scores, or, with INCR, add to one."""
+    incremented = b"INCR" in options
+    value = own(session, args[1], SortedSet)
+    if value is None:
+        if b"XX" in options:
+            return nil(session.resp) if incremented else ZERO
+        value = SortedSet()
+    added = updated = 0
+    shown: float | None = None
+    told: list[bytes] = []
+    for given, member in pairs:
+        before, score = value.get(member), given
+        if before is None:
+            if b"XX" in options:
+                continue
+            added += 1
+        else:
+            if b"NX" in options:
+                continue
+            if incremented:
+                score += before
+                if isnan(score):
+                    raise CommandError("ERR resulting score is not a number (NaN)")
+            if (b"LT" in options and score >= before) or (b"GT" in options and score <= before):
+                continue
+            updated += score != before
+        shown = score
+        if score != before:
+            value.put(member, score)
+            told += (score_text(score), member)
+    if told:
+        changed(session, args[1], value, "z", "zincr" if incremented else "zadd", [b"zadd", args[1], *told])
+    if incremented:
+        return nil(session.resp) if shown is None else double(session.resp, shown)
+    return integer(added + updated if b"CH" in options else added)
+
+
+@_command(
+    "zadd", -4, "write denyoom fast", "Adds one or more members to a sorted set, or updates their scores.", access="RW update"
+)
+def zadd(session: Session, args: list[bytes]) -> bytes:
+    """Set scores: ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``."""
+    at = 2
+    options: set[bytes] = set()
+    while at < len(args) and args[at].upper() in _OPTIONS:
+        options.add(args[at].upper())
+        at += 1
+    if at == len(args) or (len(args) - at) % 2:
+        raise CommandError(SYNTAX_ERROR)
+    if options >= {b"NX", b"XX"}:
+        raise CommandError("ERR XX and NX options at the same time are not compatible")
+    if len(options & {b"NX", b"GT", b"LT"}) > 1:
+        raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if b"INCR" in options and len(args) - at > 2:
+        raise CommandError("ERR INCR option supports a single increment-element pair")
+    pairs = [(parse_double(args[place]), args[place + 1]) for place in range(at, len(args), 2)]
+    return _add(session, args, pairs, options)
+
+
+@_command("zincrby", 4, "write denyoom fast", "Increments the score of a member in a sorted set.")
+def zincrby(session: Session, args: list[bytes]) -> bytes:
+    return _add(session, args, [(parse_double(args[2]), args[3])], {b"INCR"})
+
+
+@_command("zrem", -3, "write fast", "Removes one or more members from a sorted set.", access="RW delete")
+def zrem(session: Session, args: list[bytes]) -> bytes:
+    """Remove members; answer how many were there."""
+    value = own(session, args[1], SortedSet)
+    removed = 0 if value is None else sum([value.discard(member) for member in args[2:]])
+    if removed:
+        changed(session, args[1], value, "z", "zrem", args)
+    return integer(removed)
+
+
+@_command("zcard", 2, "readonly fast", "Returns the number of members in a sorted set.", access="RO")
+def zcard(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(look_up(session, args[1], SortedSet) or ()))
+
+
+@_command("zscore", 3, "readonly fast", "Returns the score of a member in a sorted set.")
+def zscore(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1], SortedSet)
+    score = None if value is None else value.get(args[2])
+    return nil(session.resp) if score is None else double(session.resp, score)
+
+
+@_command("zmscore", -3, "readonly fast", "Returns the score of one or more members in a sorted set.", since="6.2.0")
+def zmscore(session: Session, args: list[bytes]) -> bytes:
+    value = look_up(session, args[1], SortedSet)
+    scores = [None if value is None else value.get(member) for member in args[2:]]
+    return array([nil(session.resp) if score is None else double(session.resp, score) for score in scores])
+
+
+def _rank(session: Session, args: list[bytes], *, reverse: bool) -> bytes:
+    with_score = len(args) == 4 and args[3].upper() == b"WITHSCORE"
+    if len(args) > 3 and not with_score:
+        raise CommandError(SYNTAX_ERROR)
+    value = look_up(session, args[1], SortedSet)
+    rank = None if value is None else value.rank(args[2])
+    if value is None or rank is None:
+        return null_array(session.resp) if with_score else nil(session.resp)
+    rank = len(value) - 1 - rank if reverse else rank
+    return array([integer(rank), double(session.resp, value[args[2]])]) if with_score else integer(rank)
+
+
+@_command("zrank", -3, "readonly fast", "Returns the index of a member in a sorted set ordered by ascending scores.", since="2.0.0")
+def zrank(session: Session, args: list[bytes]) -> bytes:
+    """Answer how many members come before one: ``ZRANK key member [WITHSCORE]``."""
+    return _rank(session, args, reverse=False)
+
+
+@_command(
+    "zrevrank", -3, "readonly fast", "Returns the index of a member in a sorted set ordered by descending scores.", since="2.0.0"
+)
+def zrevrank(session: Session, args: list[bytes]) -> bytes:
+    return _rank(session, args, reverse=True)
+
+
+@_command("zscan", -3, "readonly", "Iterates over members and scores of a sorted set.", since="2.8.0")
+def zscan(session: Session, args: list[bytes]) -> bytes:
+    """Answer the next cursor, some members and their scores."""
+    return scan(session, args, SortedSet, lambda value: value.members, lambda value, member: (member, b"%.17g" % value[member]))
+
+
+@_command("zrandmember", -2, "readonly", "Returns one or more random members from a sorted set.", since="6.2.0")
+def zrandmember(session: Session, args: list[bytes]) -> bytes:
+    """Answer members by chance: ``ZRANDMEMBER key [count [WITHSCORES]]``."""
+    if len(args) == 2:
+        value = look_up(session, args[1], SortedSet)
+        return nil(session.resp) if value is None else bulk(session.server.rng.choice(value.order)[1])
+    count = parse_int(args[2])
+    with_scores = len(args) == 4 and args[3].upper() == b"WITHSCORES"
+    if len(args) > 3 and not with_scores:
+        raise CommandError(SYNTAX_ERROR)
+    if abs(count) > INT64_MAX // (2 if with_scores else 1):
+        raise CommandError("ERR value is out of range")
+    value = look_up(session, args[1], SortedSet)
+    if value is None or not count:
+        return EMPTY_ARRAY
+    if count < -DRAWN_MAX_COUNT:
+        raise CommandError("ERR value is out of range")
+    return pairs_reply(session.resp, drawn(session.server.rng, value.order, count), with_scores=with_scores)
+
+
+# Ranges
+
+
+class _Wanted:
+    """What a command wants that reads a range."""
+
+    def __init__(self, find: FindRange, *, reverse: bool) -> None:
+        self.find = find
+        self.reverse = reverse
+        self.with_scores = False
+        self.skipped, self.count = 0, -1
+        self.limited = False
+
+
+def _wanted(args: list[bytes], at: int, find: FindRange | None, *, reverse: bool | None, stores: bool = False) -> _Wanted:
+    """Read the options behind a range; where the command's name says nothing of it, they choose kind and direction."""
+    wanted = _Wanted(find or by_rank, reverse=bool(reverse))
+    chosen = find
+    while at < len(args):
+        option, left = args[at].upper(), len(args) - at - 1
+        if option == b"WITHSCORES" and not stores:
+            wanted.with_scores = True
+        elif option == b"LIMIT" and left >= 2:
+            wanted.skipped, wanted.count = parse_int(args[at + 1]), parse_int(args[at + 2])
+            wanted.limited = wanted.count != -1
+            at += 2
+        elif option == b"REV" and reverse is None:
+            wanted.reverse = reverse = True
+        elif option in (b"BYSCORE", b"BYLEX") and chosen is None:
+            wanted.find = chosen = by_score if option == b"BYSCORE" else by_text
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    if wanted.limited and wanted.find is by_rank:
+        raise CommandError("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
+    if wanted.with_scores and wanted.find is by_text:
+        raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
+    return wanted
+
+
+def _within(session: Session, key: bytes, first: bytes, last: bytes, wanted: _Wanted) -> list[tuple[float, bytes]]:
+    """Return score and member of what is in a range."""
+    ranked = wanted.find is by_rank
+    lowest, highest = (last, first) if wanted.reverse and not ranked else (first, last)
+    # Wrong bounds are refused whatever is there.
+    wanted.find(lowest, highest, None)
+    value = look_up(session, key, SortedSet)
+    if value is None:
+        return []
+    found = wanted.find(lowest, highest, value)
+    if not ranked:
+        return found.of(value, reverse=wanted.reverse, skipped=wanted.skipped, count=wanted.count)
+    if not wanted.reverse:
+        return found.of(value)
+    count = len(value)
+    return type(found)(count - found.end, count - found.begin).of(value, reverse=True)
+
+
+def _ranging(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        wanted = _wanted(args, 4, find, reverse=reverse)
+        return pairs_reply(session.resp, _within(session, args[1], args[2], args[3], wanted), with_scores=wanted.with_scores)
+
+    return _command(name, -4, "readonly", summary, since=since)(answer)
+
+
+zrange = _ranging("zrange", "1.2.0", "Returns members in a sorted set within a range of indexes.", None, reverse=None)
+zrevrange = _ranging("zrevrange", "1.2.0", "Returns members within a range of indexes in reverse order.", by_rank, reverse=True)
+zrangebyscore = _ranging("zrangebyscore", "1.0.5", "Returns members within a range of scores.", by_score, reverse=False)
+zrevrangebyscore = _ranging(
+    "zrevrangebyscore", "2.2.0", "Returns members within a range of scores in reverse order.", by_score, reverse=True
+)
+zrangebylex = _ranging("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_text, reverse=False)
+zrevrangebylex = _ranging(
+    "zrevrangebylex", "2.8.9", "Returns members within a lexicographical range in reverse order.", by_text, reverse=True
+)
+
+
+@_command(
+    "zrangestore",
+    -5,
+    "write denyoom",
+    "Stores a range of members from a sorted set in a key.",
+    keys=(1, 2, 1),
+    since="6.2.0",
+    access="OW update, RO access",
+)
+def zrangestore(session: Session, args: list[bytes]) -> bytes:
+    wanted = _wanted(args, 5, None, reverse=None, stores=True)
+    found = SortedSet((member, score) for score, member in _within(session, args[2], args[3], args[4], wanted))
+    stored(session, args[1], found, "z", "zrangestore")
+    return integer(len(found))
+
+
+def _counting(name: str, since: str, summary: str, find: FindRange) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        find(args[2], args[3], None)
+        found = find(args[2], args[3], look_up(session, args[1], SortedSet))
+        return integer(found.end - found.begin)
+
+    return _command(name, 4, "readonly fast", summary, since=since)(answer)
+
+
+zcount = _counting("zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score)
+zlexcount = _counting("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_text)
+
+
+def _removing(name: str, since: str, summary: str, find: FindRange) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        find(args[2], args[3], None)
+        value = own(session, args[1], SortedSet)
+        if value is None:
+            return ZERO
+        gone = find(args[2], args[3], value).of(value)
+        for _, member in gone:
+            value.discard(member)
+        if gone:
+            changed(session, args[1], value, "z", name, args)
+        return integer(len(gone))
+
+    return _command(name, 4, "write", summary, since=since, access="RW delete")(answer)
+
+
+zremrangebyrank = _removing("zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank)
+zremrangebyscore = _removing("zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score)
+zremrangebylex = _removing("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_text)
+
+
+# Taking the lowest or the highest
+
+
+def _taken(session: Session, key: bytes, value: SortedSet, count: int, *, highest: bool) -> list[tuple[float, bytes]]:
+    taken = list(value.order[-count:])[::-1] if highest else list(value.order[:count])
+    for _, member in taken:
+        value.discard(member)
+    changed(session, key, value, "z", "zpopmax" if highest else "zpopmin", [b"zrem", key, *(member for _, member in taken)])
+    return taken
+
+
+def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
+    if len(args) > 3:
+        raise CommandError(SYNTAX_ERROR)
+    count = positive(args[2]) if len(args) == 3 else None
+    value = own(session, args[1], SortedSet)
+    if value is None or count == 0:
+        return EMPTY_ARRAY
+    taken = _taken(session, args[1], value, 1 if count is None else count, highest=highest)
+    return pairs_reply(session.resp, taken, with_scores=True, nested=session.resp > 2 and count is not None)
+
+
+@_command(
+    "zpopmin", -2, "write fast", "Returns the lowest-scoring members after removing them.", since="5.0.0", access="RW access delete"
+)
+def zpopmin(session: Session, args: list[bytes]) -> bytes:
+    return _pop(session, args, highest=False)
+
+
+@_command(
+    "zpopmax",
+    -2,
+    "write fast",
+    "Returns the highest-scoring members after removing them.",
+    since="5.0.0",
+    access="RW access delete",
+)
+def zpopmax(session: Session, args: list[bytes]) -> bytes:
+    return _pop(session, args, highest=True)
+
+
+def _first_of(session: Session, keys: Sequence[bytes]) -> tuple[bytes, SortedSet] | None:
+    for key in keys:
+        value = own(session, key, SortedSet)
+        if value is not None:
+            return key, value
+    return None
+
+
+def _blocking_pop(name: str, summary: str, *, highest: bool) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        parse_timeout(args[-1])
+        first = _first_of(session, args[1:-1])
+        if first is None:
+            return null_array(session.resp)
+        (score, member), *_ = _taken(session, *first, 1, highest=highest)
+        return array([bulk(first[0]), bulk(member), double(session.resp, score)])
+
+    return command(
+        name,
+        -3,
+        "write noscript blocking fast",
+        summary,
+        keys=(1, -2, 1),
+        group=_GROUP,
+        since="5.0.0",
+        access="RW access delete",
+        blocks=waits("zset", -1),
+    )(answer)
+
+
+bzpopmin = _blocking_pop("bzpopmin", "Removes and returns the member with the lowest score, or waits for one.", highest=False)
+bzpopmax = _blocking_pop("bzpopmax", "Removes and returns the member with the highest score, or waits for one.", highest=True)
+
+
+def _mpop(session: Session, args: list[bytes], place: int) -> bytes:
+    keys, end, count = first_of_several(args, place, (b"MIN", b"MAX"))
+    first = _first_of(session, keys)
+    if first is None:
+        return null_array(session.resp)
+    taken = _taken(session, *first, count, highest=end == b"MAX")
+    return array([bulk(first[0]), pairs_reply(session.resp, taken, with_scores=True, nested=True)])
+
+
+@_command(
+    "zmpop",
+    -4,
+    "write",
+    "Returns the highest- or lowest-scoring members from one of several sorted sets after removing them.",
+    keys=(0, 0, 0),
+    since="7.0.0",
+    find_keys=counted_keys(1),
+    access="RW access delete",
+)
+def zmpop(session: Session, args: list[bytes]) -> bytes:
+    """Take members from the first sorted set that has some."""
+    return _mpop(session, args, 1)
+
+
+@_command(
+    "bzmpop",
+    -5,
+    "write blocking",
+    "Does as ZMPOP, or waits for members.",
+    keys=(0, 0, 0),
+    since="7.0.0",
+    find_keys=counted_keys(2),
+    access="RW access delete",
+    blocks=waits("zset", 1),
+)
+def bzmpop(session: Session, args: list[bytes]) -> bytes:
+    """Do as ZMPOP; the client's door waits."""
+    parse_timeout(args[1])
+    return _mpop(session, args, 2)

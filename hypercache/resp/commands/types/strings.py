@@ -1,0 +1,392 @@
+"""The strings family."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.limits import WORK_AT_ONCE_BYTES
+from hypercache.resp.arguments import (
+    EXPIRY_UNITS,
+    GETEX_OPTIONS,
+    INT64_MAX,
+    INT64_MIN,
+    SET_OPTIONS,
+    absolute_deadline,
+    add_floats,
+    option_deadline,
+    parse_int,
+    set_options,
+    slice_bounds,
+)
+from hypercache.resp.execution.incremental import at_length
+from hypercache.resp.placement import all_ok, in_their_places
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
+from hypercache.resp.table import Command, Needs, Walk, command
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "string"
+_KEY: Final = (1, 1, 1)
+_LOOKING: Final = {b"NX": Needs.KEY, b"XX": Needs.KEY, b"KEEPTTL": Needs.KEY, b"GET": Needs.VALUE}
+"""The options by which SET depends on what was there."""
+
+WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+_TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
+
+
+def missing_string(value: object) -> bytes:
+    """Return the empty string that a missing key counts as; ask only of what is no string (``type(value) is not bytes``).
+
+    Raises CommandError where there is a value, of another type.
+    """
+    if value is not None:
+        raise CommandError(WRONG_TYPE)
+    return b""
+
+
+def read(session: Session, key: bytes) -> bytes | None:
+    """Return a string; it counts as used unless the client asked that its reads do not.
+
+    Raises CommandError where the key holds something else.
+    """
+    value = session.store.peek(key) if session.no_touch else session.store.get(key)
+    if type(value) is not bytes:
+        missing_string(value)
+    return value
+
+
+def check_length(session: Session, length: int) -> None:
+    """Raise CommandError for a value that is longer than any may be."""
+    if length > session.server.value_max_bytes:
+        raise CommandError(_TOO_LONG)
+
+
+_command = partial(command, group=_GROUP, keys=_KEY)
+
+
+@_command("get", 2, "readonly fast", "Returns the string value of a key.")
+def get(session: Session, args: list[bytes]) -> bytes:
+    return bulk_or_nil(session.resp, read(session, args[1]))
+
+
+def _access_of_set(request: Sequence[bytes]) -> str:
+    return "RW access update" if any(option.upper() == b"GET" for option in request[3:]) else "OW update"
+
+
+@_command(
+    "set",
+    -3,
+    "write denyoom",
+    "Sets the string value of a key.",
+    access="OW update",
+    find_access=_access_of_set,
+    needs=Needs.NOTHING,
+    options=_LOOKING,
+)
+def set_(session: Session, args: list[bytes]) -> bytes:
+    """Set a value: ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    store = session.store
+    key, value = args[1], args[2]
+    if len(args) == 3:
+        store.put(key, value)
+        if store.events is not None:
+            notify(session, "$", "set", key)
+        return OK
+    condition, answers_old, expiry, argument = set_options(args, 3, SET_OPTIONS)
+    deadline = option_deadline(expiry, argument, store.now_ms, "set") if expiry in EXPIRY_UNITS else 0
+    old = None
+    if answers_old:
+        old = store.get(key)
+        if type(old) is not bytes:
+            missing_string(old)
+    if condition and store.contains(key) == (condition == b"NX"):
+        return bulk_or_nil(session.resp, old)
+    if expiry == b"KEEPTTL":
+        store.replace(key, value)
+    else:
+        store.put(key, value, deadline)
+    notify(session, "$", "set", key)
+    if deadline:
+        notify(session, "g", "expire", key)
+    return bulk_or_nil(session.resp, old) if answers_old else OK
+
+
+@_command("getex", -2, "write fast", "Returns the string value of a key after setting its expiration time.", since="6.2.0")
+def getex(session: Session, args: list[bytes]) -> bytes:
+    """Answer the value and change when it expires: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
+    _, _, expiry, argument = set_options(args, 2, GETEX_OPTIONS)
+    store = session.store
+    value = read(session, args[1])
+    if value is None:
+        return nil(session.resp)
+    if expiry in EXPIRY_UNITS:
+        deadline = option_deadline(expiry, argument, store.now_ms, "getex")
+        store.set_deadline(args[1], deadline)
+        notify(session, "g", "expire" if deadline > store.now_ms else "del", args[1])
+    elif expiry and store.deadline(args[1]):
+        store.set_deadline(args[1], 0)
+        notify(session, "g", "persist", args[1])
+    return bulk(value)
+
+
+@_command(
+    "getdel", 2, "write fast", "Returns the string value of a key after deleting the key.", since="6.2.0", access="RW access delete"
+)
+def getdel(session: Session, args: list[bytes]) -> bytes:
+    value = session.store.get(args[1])
+    if type(value) is not bytes:
+        missing_string(value)
+    if session.store.delete(args[1]):
+        notify(session, "g", "del", args[1])
+    return bulk_or_nil(session.resp, value)
+
+
+@_command("getset", 3, "write denyoom fast", "Returns the previous string value of a key after setting it to a new value.")
+def getset(session: Session, args: list[bytes]) -> bytes:
+    """Set a value, without a deadline, and answer the old one."""
+    old = session.store.get(args[1])
+    if type(old) is not bytes:
+        missing_string(old)
+    session.store.put(args[1], args[2])
+    notify(session, "$", "set", args[1])
+    return bulk_or_nil(session.resp, old)
+
+
+@_command(
+    "setnx",
+    3,
+    "write denyoom fast",
+    "Sets the string value of a key only when the key doesn't exist.",
+    access="OW insert",
+    needs=Needs.KEY,
+)
+def setnx(session: Session, args: list[bytes]) -> bytes:
+    if session.store.contains(args[1]):
+        return ZERO
+    session.store.put(args[1], args[2])
+    notify(session, "$", "set", args[1])
+    return ONE
+
+
+def _set_expiring(session: Session, args: list[bytes], name: str, *, seconds: bool) -> bytes:
+    deadline = absolute_deadline(parse_int(args[2]), seconds=seconds, base_ms=session.store.now_ms, name=name)
+    session.store.put(args[1], args[3], deadline)
+    notify(session, "$", "set", args[1])
+    notify(session, "g", "expire", args[1])
+    return OK
+
+
+@_command(
+    "setex",
+    4,
+    "write denyoom",
+    "Sets the string value and expiration time of a key.",
+    since="2.0.0",
+    access="OW update",
+    needs=Needs.NOTHING,
+)
+def setex(session: Session, args: list[bytes]) -> bytes:
+    return _set_expiring(session, args, "setex", seconds=True)
+
+
+@_command(
+    "psetex",
+    4,
+    "write denyoom",
+    "Sets both string value and expiration time in milliseconds of a key.",
+    since="2.6.0",
+    access="OW update",
+    needs=Needs.NOTHING,
+)
+def psetex(session: Session, args: list[bytes]) -> bytes:
+    return _set_expiring(session, args, "psetex", seconds=False)
+
+
+@_command("mget", -2, "readonly fast", "Returns the string values of one or more keys.", keys=(1, -1, 1), joiner=in_their_places)
+def mget(session: Session, args: list[bytes]) -> bytes:
+    """Answer the values of several keys; where one holds no string, it is as if there was none."""
+    get = session.store.peek if session.no_touch else session.store.get
+    null = nil(session.resp)
+    parts = [b"*%d\r\n" % (len(args) - 1)]
+    for key in args[1:]:
+        value = get(key)
+        parts.append(b"$%d\r\n%b\r\n" % (len(value), value) if type(value) is bytes else null)
+    return b"".join(parts)
+
+
+def _pairs(args: list[bytes], name: str) -> list[tuple[bytes, bytes]]:
+    if not len(args) % 2:
+        raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+    return list(zip(args[1::2], args[2::2], strict=True))
+
+
+@_command(
+    "mset",
+    -3,
+    "write denyoom",
+    "Sets the string values of one or more keys.",
+    keys=(1, -1, 2),
+    since="1.0.1",
+    access="OW update",
+    needs=Needs.NOTHING,
+    joiner=all_ok,
+)
+def mset(session: Session, args: list[bytes]) -> bytes:
+    put = session.store.put
+    for key, value in _pairs(args, "mset"):
+        put(key, value)
+        notify(session, "$", "set", key)
+    return OK
+
+
+@_command(
+    "msetnx",
+    -3,
+    "write denyoom",
+    "Sets the string values of keys only when none of them exists.",
+    keys=(1, -1, 2),
+    since="1.0.1",
+    access="OW insert",
+    needs=Needs.KEY,
+)
+def msetnx(session: Session, args: list[bytes]) -> bytes:
+    """Set several values, or none where any of the keys exists."""
+    pairs = _pairs(args, "msetnx")
+    if any(session.store.contains(key) for key, _ in pairs):
+        return ZERO
+    for key, value in pairs:
+        session.store.put(key, value)
+        notify(session, "$", "set", key)
+    return ONE
+
+
+def _increment(session: Session, key: bytes, amount: int) -> bytes:
+    store = session.store
+    value = store.peek(key)
+    if type(value) is not bytes:
+        missing_string(value)
+    number = amount if value is None else parse_int(value) + amount
+    if not INT64_MIN <= number <= INT64_MAX:
+        raise CommandError("ERR increment or decrement would overflow")
+    store.replace(key, b"%d" % number)
+    notify(session, "$", "incrby", key)
+    return integer(number)
+
+
+def _counter(name: str, summary: str, sign: int) -> Command:
+    def step(session: Session, args: list[bytes]) -> bytes:
+        return _increment(session, args[1], sign)
+
+    return command(name, 2, "write denyoom fast", summary, keys=_KEY, group=_GROUP)(step)
+
+
+INCR = _counter("incr", "Increments the integer value of a key by one.", 1)
+DECR = _counter("decr", "Decrements the integer value of a key by one.", -1)
+
+
+@_command("incrby", 3, "write denyoom fast", "Increments the integer value of a key by a number.")
+def incrby(session: Session, args: list[bytes]) -> bytes:
+    return _increment(session, args[1], parse_int(args[2]))
+
+
+@_command("decrby", 3, "write denyoom fast", "Decrements a number from the integer value of a key.")
+def decrby(session: Session, args: list[bytes]) -> bytes:
+    amount = parse_int(args[2])
+    if amount == INT64_MIN:
+        raise CommandError("ERR decrement would overflow")
+    return _increment(session, args[1], -amount)
+
+
+@_command("incrbyfloat", 3, "write denyoom fast", "Increments the floating point value of a key by a number.", since="2.6.0")
+def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
+    """Add to a number, with the precision of Redis' long double."""
+    value = session.store.peek(args[1])
+    if type(value) is not bytes:
+        missing_string(value)
+    result = add_floats(b"0" if value is None else value, args[2])
+    session.store.replace(args[1], result)
+    notify(session, "$", "incrbyfloat", args[1])
+    return bulk(result)
+
+
+@_command("append", 3, "write denyoom fast", "Appends a string to the value of a key.", since="2.0.0", access="RW insert")
+def append(session: Session, args: list[bytes]) -> bytes:
+    """Append to a value, or set it; answer its length."""
+    length = _length_of(session, args[1])
+    check_length(session, length + len(args[2]))
+    length = session.store.patch(args[1], length, args[2], args)
+    notify(session, "$", "append", args[1])
+    return integer(length)
+
+
+def _length_of(session: Session, key: bytes) -> int:
+    """Return how long the string of a key is that is to be changed; the string itself is nobody's then."""
+    value = session.store.peek(key)
+    return len(value if type(value) is bytes else missing_string(value))
+
+
+@_command("strlen", 2, "readonly fast", "Returns the length of a string value.", since="2.2.0", access="RO")
+def strlen(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(read(session, args[1]) or b""))
+
+
+def _range(session: Session, args: list[bytes]) -> bytes | None:
+    start, end = parse_int(args[2]), parse_int(args[3])
+    value = read(session, args[1])
+    if not value:
+        return EMPTY_BULK
+    low, high = slice_bounds(start, end, len(value))
+    if high - low > WORK_AT_ONCE_BYTES:
+        return at_length(session, args, _cut(value, low, high))
+    return bulk(value[low:high])
+
+
+def _cut(value: bytes, low: int, high: int) -> Walk:
+    """Answer a long part of a value."""
+    pieces = Pieces((b"$%d\r\n" % (high - low),))
+    for at in range(low, high, WORK_AT_ONCE_BYTES):
+        pieces.append(value[at : min(high, at + WORK_AT_ONCE_BYTES)])
+        yield None
+    pieces.append(b"\r\n")
+    return pieces
+
+
+@_command("getrange", 4, "readonly", "Returns a substring of the string stored at a key.", since="2.4.0")
+def getrange(session: Session, args: list[bytes]) -> bytes | None:
+    """Answer a part of the value; both ends belong to it."""
+    return _range(session, args)
+
+
+@_command("substr", 4, "readonly", "Returns a substring from a string value.")
+def substr(session: Session, args: list[bytes]) -> bytes | None:
+    """Do as GETRANGE, of which it is the old name."""
+    return _range(session, args)
+
+
+@_command(
+    "setrange",
+    4,
+    "write denyoom",
+    "Overwrites a part of a string value with another by an offset.",
+    since="2.2.0",
+    access="RW update",
+)
+def setrange(session: Session, args: list[bytes]) -> bytes:
+    """Overwrite a part of a value, padding with zero bytes; answer its length."""
+    offset = parse_int(args[2])
+    if offset < 0:
+        raise CommandError("ERR offset is out of range")
+    patch = args[3]
+    length = _length_of(session, args[1])
+    if not patch:
+        return integer(length)
+    check_length(session, offset + len(patch))
+    length = session.store.patch(args[1], offset, patch, args)
+    notify(session, "$", "setrange", args[1])
+    return integer(length)

@@ -1,0 +1,173 @@
+"""The sorted sets family: what is made of several of them, or of plain sets, whose members all have the score 1."""
+
+from __future__ import annotations
+
+from math import isnan
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.types.lists import counted_keys, positive
+from hypercache.resp.commands.types.scores import pairs_reply, parse_double
+from hypercache.resp.commands.types.strings import WRONG_TYPE
+from hypercache.resp.replies import integer
+from hypercache.resp.table import Command, command
+from hypercache.resp.typed import stored
+from hypercache.values import type_of
+from hypercache.values.sets import Set
+from hypercache.values.sorted_sets import SortedSet
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from hypercache.resp.session import Session
+
+    Scores = Mapping[bytes, float]
+
+_GROUP: Final = "sorted-set"
+
+
+def _or_zero(score: float) -> float:
+    """Return 0 for what is no number, as Redis does: infinity times 0, or plus its opposite."""
+    return 0.0 if isnan(score) else score
+
+
+def _sum(first: float, second: float) -> float:
+    return _or_zero(first + second)
+
+
+_AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
+
+
+class _Sources(msgspec.Struct):
+    """What a command combines."""
+
+    scores: list[Scores]  # the members of each source with their scores, weights and all
+    aggregate: Callable[[float, float], float] = _sum
+    with_scores: bool = False
+    most: int = 0  # how many members are counted; 0 for all
+
+
+def _sources(session: Session, args: list[bytes], place: int, name: str, *, weighs: bool, stores: bool, counts: bool) -> _Sources:
+    """Read ``numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]``."""
+    count = parse_int(args[place])
+    if count < 1:
+        raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
+    at = place + 1 + count
+    if at > len(args):
+        raise CommandError(SYNTAX_ERROR)
+    values: list[Any] = [session.store.get(key) for key in args[place + 1 : at]]
+    if any(value is not None and type_of(value).values not in (Set, SortedSet) for value in values):
+        raise CommandError(WRONG_TYPE)
+    sources = _Sources([])
+    weights = [1.0] * count
+    while at < len(args):
+        option, left = args[at].upper(), len(args) - at - 1
+        if option == b"WEIGHTS" and weighs and left >= count:
+            weights = [parse_double(each, "weight value is not a float") for each in args[at + 1 : at + 1 + count]]
+            at += count
+        elif option == b"AGGREGATE" and weighs and left and args[at + 1].upper() in _AGGREGATES:
+            at += 1
+            sources.aggregate = _AGGREGATES[args[at].upper()]
+        elif option == b"WITHSCORES" and not stores and not counts:
+            sources.with_scores = True
+        elif option == b"LIMIT" and counts and left:
+            at += 1
+            sources.most = positive(args[at], "LIMIT can't be negative")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+        at += 1
+    sources.scores = [_weighted(value, weight) for value, weight in zip(values, weights, strict=True)]
+    return sources
+
+
+def _weighted(value: Any, weight: float) -> Scores:
+    if value is None:
+        return {}
+    if type_of(value).values is SortedSet:
+        if weight == 1:
+            found: Scores = value
+            return found
+        return {member: score * weight for member, score in value.items()}
+    return dict.fromkeys(value, weight)
+
+
+def _union(sources: _Sources) -> Scores:
+    found: dict[bytes, float] = {}
+    for scores in sorted(sources.scores, key=len):
+        for member, weighted in scores.items():
+            score = 0.0 if isnan(weighted) else weighted
+            found[member] = sources.aggregate(found[member], score) if member in found else score
+    return found
+
+
+def _intersection(sources: _Sources) -> Scores:
+    first, *others = sorted(sources.scores, key=len)
+    found: dict[bytes, float] = {}
+    for member, score in first.items():
+        # Of the smallest source alone: what is no number in another one makes a sum 0, and is neither least nor most.
+        total = _or_zero(score)
+        for scores in others:
+            other = scores.get(member)
+            if other is None:
+                break
+            total = sources.aggregate(total, other)
+        else:
+            found[member] = total
+            if len(found) == sources.most:
+                break
+    return found
+
+
+def _difference(sources: _Sources) -> Scores:
+    first, *others = sources.scores
+    return {member: score for member, score in first.items() if not any(member in scores for scores in others)}
+
+
+def _combining(name: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+    def answer(session: Session, args: list[bytes]) -> bytes:
+        sources = _sources(session, args, 1, name, weighs=combine is not _difference, stores=False, counts=False)
+        found = sorted((score, member) for member, score in combine(sources).items())
+        return pairs_reply(session.resp, found, with_scores=sources.with_scores)
+
+    return command(name, -3, "readonly", summary, find_keys=counted_keys(1), group=_GROUP, since="6.2.0")(answer)
+
+
+def _target_and_sources(request: Sequence[bytes]) -> Sequence[int]:
+    return [1, *counted_keys(2)(request)]
+
+
+def _storing(name: str, since: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+    def store(session: Session, args: list[bytes]) -> bytes:
+        sources = _sources(session, args, 2, name, weighs=combine is not _difference, stores=True, counts=False)
+        found = SortedSet(combine(sources).items())
+        stored(session, args[1], found, "z", name)
+        return integer(len(found))
+
+    return command(
+        name, -4, "write denyoom", summary, find_keys=_target_and_sources, group=_GROUP, since=since, access="OW update, RO access"
+    )(store)
+
+
+zunion = _combining("zunion", "Returns the union of multiple sorted sets.", _union)
+zinter = _combining("zinter", "Returns the intersect of multiple sorted sets.", _intersection)
+zdiff = _combining("zdiff", "Returns the difference between multiple sorted sets.", _difference)
+zunionstore = _storing("zunionstore", "2.0.0", "Stores the union of multiple sorted sets in a key.", _union)
+zinterstore = _storing("zinterstore", "2.0.0", "Stores the intersect of multiple sorted sets in a key.", _intersection)
+zdiffstore = _storing("zdiffstore", "6.2.0", "Stores the difference of multiple sorted sets in a key.", _difference)
+
+
+@command(
+    "zintercard",
+    -3,
+    "readonly",
+    "Returns the number of members of the intersect of multiple sorted sets.",
+    find_keys=counted_keys(1),
+    group=_GROUP,
+    since="7.0.0",
+)
+def zintercard(session: Session, args: list[bytes]) -> bytes:
+    """Answer how many members sorted sets have in common: ``ZINTERCARD numkeys key … [LIMIT limit]``."""
+    return integer(len(_intersection(_sources(session, args, 1, "zintercard", weighs=False, stores=False, counts=True))))

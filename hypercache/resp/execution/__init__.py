@@ -1,0 +1,1 @@
+"""Request execution: the engine, pipelines, transactions and blocking."""

@@ -1,0 +1,72 @@
+"""Which engine runs the requests of a connection: the compiled one, with the one in Python behind it, or that one alone."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.core import COMPILED
+from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
+from hypercache.resp.execution.call import explain
+from hypercache.resp.execution.engine import Engine
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.context import ServerContext
+    from hypercache.resp.parser import RequestParser
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import CommandFunction, CommandTable
+
+
+_QUIET: Final = frozenset(
+    (
+        "acl|cat", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|list", "acl|log", "acl|users", "acl|whoami",
+        "client|getname", "client|getredir", "client|id", "client|no-evict", "client|setinfo", "client|setname",
+        "client|trackinginfo", "command|count", "command|docs", "command|getkeys", "command|getkeysandflags", "command|info",
+        "command|list", "config|get", "echo", "function|dump", "function|list", "function|stats", "info", "lastsave",
+        "latency|doctor", "latency|histogram", "latency|history", "latency|latest", "latency|reset", "lolwut", "memory|doctor",
+        "memory|stats", "module|list",
+        "pubsub|channels", "pubsub|numpat", "pubsub|numsub", "pubsub|shardchannels", "pubsub|shardnumsub", "role",
+        "script|exists", "script|load", "slowlog|get", "slowlog|len", "slowlog|reset", "time", "unwatch", "wait", "watch",
+    )
+)  # fmt: skip
+"""Commands that are not about keys, and after which others are run as before."""
+
+_SIMPLE: Final = _QUIET | {"client|info", "client|list", "config|set", "discard", "hello", "select", "swapdb"}
+"""With others of which that is not so. The compiled engine may call them like those on keys: their functions do all that is due."""
+
+
+def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_ready: Callable[[], None] = lambda: None) -> Any:
+    """Return what runs a connection's requests, with all that `Engine` has; there, too, it is said what the arguments mean."""
+    engine = Engine(session, table, parser, on_ready)
+    if not COMPILED:
+        return engine
+    from hypercache.core._compiled import Engine as CompiledEngine
+
+    server = session.server
+    if server.core is None:
+        server.core = _core_for(server)
+        server.choose_engine()
+    replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
+    return CompiledEngine(server.core, session, engine, parser, replies_max)
+
+
+@cache
+def _own_functions() -> dict[str, CommandFunction]:
+    """Return what HyperCache's own commands do, by their names."""
+    from hypercache.resp import built_in_commands
+
+    return {name: entry.function for name, entry in built_in_commands().commands.items()}
+
+
+def _core_for(server: ServerContext) -> Any:
+    """Return what the compiled engines of a node share; they run the commands that are HyperCache's own."""
+    from hypercache.core._compiled import Core
+
+    own = _own_functions()
+    served = {name: entry for name, entry in server.table.commands.items() if entry.function is own.get(name)}
+    core = Core(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
+    core.serve(served, server.table.commands.values(), _SIMPLE, _QUIET)
+    server.channels.fan_out = core.fan_out
+    return core

@@ -1,0 +1,331 @@
+"""One command of a connection: found, checked, run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from hypercache.resp.commands.server.transactions import AT_ONCE
+from hypercache.resp.execution.call import INTERNAL_ERROR, INTERNAL_ERROR_LINE, OUT_OF_MEMORY, perform
+from hypercache.resp.execution.internal_request import call_here
+from hypercache.resp.execution.pause import is_paused
+from hypercache.resp.placement import only_slot
+from hypercache.resp.pubsub.commands import ALLOWED
+from hypercache.resp.replies import error
+from hypercache.resp.session import REPLY_ON, Session
+from hypercache.resp.stats.tracing import UNTRACED
+from hypercache.resp.table import Command, CommandTable
+
+_SHOWN_ARGUMENTS_BYTES: Final = 128
+_HTTP: Final = (b"POST", b"HOST:")
+"""They begin lines of a browser's request, behind which a web page can put commands. Redis closes the connection on them, too."""
+
+
+_WHILE_BUSY: Final = frozenset(("hello",))
+"""Commands that run while a script is busy, though their flags do not say so."""
+
+_NOT_QUEUED: Final = frozenset(("save",))
+"""Likewise those that are no part of a transaction."""
+
+
+class Executor:
+    """Runs single commands; the base of `hypercache.resp.execution.engine.Engine`."""
+
+    __slots__ = (
+        "_cleared",
+        "_due",
+        "_head",
+        "_owned",
+        "_rebind",
+        "_replies",
+        "_sampler",
+        "_session",
+        "_since_ms",
+        "_table",
+        "_trace",
+    )
+
+    def __init__(self, session: Session, table: CommandTable) -> None:
+        self._session = session
+        self._table = table
+        # Whether what runs commands must be looked up again: one may have changed it.
+        self._rebind = False
+        tracer = session.server.tracer
+        # Of what another node sends here that one has taken its sample.
+        self._sampler = tracer.sampler if tracer is not None and not session.forwarded else None
+        self._trace = table.find(b"hypercache.trace")
+        # Whether one of the commands that run is picked to be traced.
+        self._due = False
+        # How many reads of a store that a log changes may be run by now, and when the log was asked for them.
+        self._cleared = 0
+        self._since_ms = 0
+        # Those to the commands of this read so far.
+        self._replies: list[bytes] = []
+        # The command that was to run, where it is for a log or a router.
+        self._head: Command | None = None
+        # 1 for each slot of the selected store whose commands run here; None where all do.
+        self._owned: Sequence[int] | None = None
+
+    def _refuse(self, entry: Command | None, line: str) -> bytes:
+        if entry is not None:
+            entry.rejections += 1
+            if entry.name == "exec":
+                self._session.transaction = None
+                self._session.watched = {}
+                self._rebind = True
+                line = f"EXECABORT Transaction discarded because of: {line.removeprefix('ERR ')}"
+        reply = error(line)
+        self._session.server.note_error(reply)
+        return reply
+
+    def _admitted(self, request: list[bytes]) -> Command | bytes:
+        """Return the command that a request is; the error reply where it may not run."""
+        session = self._session
+        entry = self._table.by_spelling.get(request[0]) or self._table.find(request[0])
+        if entry is None:
+            if request[0].upper() in _HTTP and not session.forwarded:
+                session.closing = session.foreign = True
+                return b""
+            return self._refuse(None, _unknown(request))
+        if entry.subcommands and len(request) > 1:
+            sub = entry.subcommands.get(request[1].lower())
+            if sub is None:
+                shown = request[1][:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
+                return self._refuse(entry, f"ERR unknown subcommand '{shown}'. Try {entry.name.upper()} HELP.")
+            entry = sub
+        if not entry.min_arguments <= len(request) <= entry.max_arguments:
+            return self._refuse(entry, f"ERR wrong number of arguments for '{entry.name}' command")
+        if not session.authenticated and not entry.before_auth:
+            return self._refuse(entry, "NOAUTH Authentication required.")
+        denial = None if session.account.rights is None else session.account.rights.denial(entry, request)
+        if denial is not None:
+            session.server.users.denials.add(session, denial.reason, denial.name)
+            return self._refuse(entry, denial.line())
+        if (
+            session.server.halts
+            and entry.name not in _WHILE_BUSY
+            and "allow_busy" not in entry.flags
+            and session.server.scripting.is_busy
+        ):
+            return self._refuse(entry, session.server.scripting.busy_line)
+        if entry.denies_oom and not session.server.aside.away and not session.keyspace.make_room(session.store):
+            return self._refuse(entry, OUT_OF_MEMORY)
+        if session.channels and session.only_listens and entry.name not in ALLOWED:
+            allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+            return self._refuse(entry, f"ERR Can't execute '{entry.name}': {allowed}")
+        return entry
+
+    def _execute(self, request: list[bytes]) -> bytes | None:
+        """Run one command; None where a pause holds it back, or its reply comes later."""
+        entry = self._admitted(request)
+        if type(entry) is bytes:
+            return entry
+        assert isinstance(entry, Command)
+        if self._session.server.halts and self._must_wait(entry, request):
+            return None
+        if entry.touches_session:
+            self._rebind = True
+        session, waiting = self._session, self._session.server.waiting
+        if entry.takes_time and session.transaction is None:
+            run = self._run_later(entry)
+            if run is not None:
+                session.last_command = entry.name
+                entry.calls += 1
+                session.later = partial(run, session, entry, request)
+                return None
+        session.asked = request
+        reply = perform(session, entry, request)
+        if waiting is not None and waiting.pending:
+            waiting.serve()
+        return reply
+
+    def _run_later(self, entry: Command) -> Callable[[Session, Command, list[bytes], Callable[[bytes], None]], None] | None:
+        """Return what runs a command that may have to wait, or take long; None where it is run like any other."""
+        server = self._session.server
+        if entry.steps is not None and server.steps is not None:
+            return server.steps.run
+        if entry.blocks is not None and server.waiting is not None and not self._session.forwarded:
+            return server.waiting.run
+        return None
+
+    def _queue(self, request: list[bytes]) -> bytes | None:
+        """Keep a command for EXEC; those that are about the transaction itself run at once."""
+        transaction = self._session.transaction
+        assert transaction is not None
+        entry = self._admitted(request)
+        if type(entry) is bytes:
+            transaction.broken = True
+            return entry
+        assert isinstance(entry, Command)
+        if entry.name in AT_ONCE:
+            return self._execute(request)
+        if "no_multi" in entry.flags or entry.answers_later or entry.name in _NOT_QUEUED:
+            transaction.broken = True
+            return self._refuse(entry, "ERR Command not allowed inside a transaction")
+        router = self._session.server.router
+        elsewhere = router.elsewhere(self._session, entry, request) if router is not None and self._session.clustered else ""
+        if elsewhere:
+            transaction.broken = True
+            return self._refuse(entry, elsewhere)
+        return transaction.queue(entry, request)
+
+    @property
+    def _may_do_all(self) -> bool:
+        return self._session.authenticated and self._session.account.rights is None
+
+    def call_here(self, entry: Command, request: list[bytes]) -> bytes:
+        """Run a command on data of which the router says that it runs here; `Engine` counts it with the others of its run."""
+        return call_here(self._session, entry, request)
+
+    def _execute_watched(self, request: list[bytes]) -> bytes | None:
+        """Run one command and record it, if it is one that is traced."""
+        session = self._session
+        tracer = session.server.tracer
+        assert tracer is not None
+        execute = self._chosen()
+        picked = self._due and not self._cleared and self._sampler is not None and self._sampler.pick()
+        entry = self._table.resolve(request)
+        if entry is not None and entry is self._trace:
+            return execute(request)
+        trace = session.trace
+        if trace is None and picked:
+            trace = tracer.root()
+        session.trace = None
+        self._rebind = True
+        if trace is None or trace is UNTRACED:
+            return execute(request)
+        reply = tracer.execute(trace, entry, session, request, execute, self._since_ms if self._cleared else 0)
+        if reply is None:
+            session.trace = trace
+        elif reply is INTERNAL_ERROR:
+            return error(f"{INTERNAL_ERROR_LINE} {tracer.label(trace)}")
+        return reply
+
+    def _execute_marked(self, request: list[bytes]) -> bytes | None:
+        """Run the command of which CLIENT CACHING has said whether what it reads is remembered."""
+        reply = self._usual()(request)
+        tracking = self._session.tracking
+        if reply is not None and tracking is not None and request[0].upper() != b"CLIENT":
+            tracking.ran()
+            self._rebind = True
+        return reply
+
+    def _chosen(self) -> Callable[[list[bytes]], bytes | None]:
+        """Return what runs the next command."""
+        tracking = self._session.tracking
+        return self._execute_marked if tracking is not None and tracking.caching else self._usual()
+
+    def _usual(self) -> Callable[[list[bytes]], bytes | None]:
+        """Return what runs commands of this client."""
+        session = self._session
+        return self._execute_heard if session.channels or session.reply_mode != REPLY_ON else self._for_store()
+
+    def _execute_heard(self, request: list[bytes]) -> bytes | None:
+        """Run one command of a client that may hear of it: that comes behind the replies to those before, and before its own."""
+        session = self._session
+        push, session.push = session.push, self._replies.append
+        mine = session.push
+        try:
+            reply = self._for_store()(request)
+            session.server.channels.flush(session)
+        finally:
+            # The connection may be gone by now.
+            if session.push is mine:
+                session.push = push
+        return reply
+
+    def _for_store(self) -> Callable[[list[bytes]], bytes | None]:
+        """Return what runs commands on the selected store."""
+        session = self._session
+        store = session.store
+        if session.transaction is not None:
+            return self._queue
+        if store.log is not None:
+            return self._execute_logged
+        self._owned = session.server.router.owned(store) if session.server.router is not None else None
+        if self._owned is None and store.guard is None and store.source is None and not session.clustered:
+            return self._execute
+        return self._execute_routed
+
+    def _execute_routed(self, request: list[bytes]) -> bytes | None:
+        """Run one command where other nodes have keys too, or its reply waits for something; None where it is part of a run."""
+        entry = self._data_command(request)
+        if entry is None or self._session.server.aside.away:
+            return self._execute(request)
+        session = self._session
+        store = session.store
+        if store.guard is None and store.source is None:
+            slot = only_slot(entry, request)
+            if slot >= 0 and (self._owned is None or self._owned[slot]):
+                return self._execute(request)
+        if not (session.server.halts and self._must_wait(entry, request)):
+            self._head = entry
+        return None
+
+    def _execute_logged(self, request: list[bytes]) -> bytes | None:
+        """Run one command while a store is selected that a log changes; None where the log has to be asked."""
+        entry = self._data_command(request)
+        if entry is None or self._session.server.aside.away:
+            return self._execute(request)
+        if self._cleared:
+            reply = self._execute(request)
+            if reply is not None:
+                self._cleared -= 1
+                if not self._cleared:
+                    self._session.waited_ns = 0
+            return reply
+        session = self._session
+        log = session.store.log
+        assert log is not None
+        refusal = log.refuses(entry, request)
+        if refusal is not None:
+            return self._refuse(entry, refusal)
+        if entry.denies_oom and not session.keyspace.make_room(session.store):
+            return self._refuse(entry, OUT_OF_MEMORY)
+        if not (session.server.halts and self._must_wait(entry, request)):
+            self._head = entry
+        return None
+
+    def _data_command(self, request: list[bytes]) -> Command | None:
+        """Return the command on data that a request is; None where it is another, or none that may run."""
+        entry = self._table.by_spelling.get(request[0]) or self._table.find(request[0])
+        if entry is not None and entry.subcommands:
+            entry = entry.subcommands.get(request[1].lower()) if len(request) > 1 else None
+        if (
+            entry is None
+            or entry.touches_session
+            or self._may_wait(entry)
+            or not entry.min_arguments <= len(request) <= entry.max_arguments
+        ):
+            return None
+        session = self._session
+        rights = session.account.rights
+        return entry if session.authenticated and (rights is None or rights.denial(entry, request) is None) else None
+
+    def _may_wait(self, entry: Command) -> bool:
+        """Say whether a command's reply may come later, whichever node has its keys."""
+        if entry.runs_script and self._session.store.log is not None:
+            return True
+        return entry.answers_later or (entry.takes_time and self._run_later(entry) is not None)
+
+    def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
+        """Say whether a command must wait for the end of a pause, or of what is aside."""
+        server = self._session.server
+        if server.aside.away and "allow_busy" not in entry.flags:
+            return True
+        return bool(server.pause_until_ms) and is_paused(self._session, entry, request)
+
+
+def _unknown(request: list[bytes]) -> str:
+    shown = ""
+    for argument in _texts(request[1:]):
+        if len(shown) >= _SHOWN_ARGUMENTS_BYTES:
+            break
+        shown += f"'{argument[: _SHOWN_ARGUMENTS_BYTES - len(shown)]}' "
+    name = request[0][:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
+    return f"ERR unknown command '{name}', with args beginning with: {shown}"
+
+
+def _texts(arguments: Iterable[bytes]) -> Iterable[str]:
+    return (argument[:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape") for argument in arguments)

@@ -1,0 +1,88 @@
+"""A command on data that is no client's own request: it runs where its keys are, and its reply waits for what it promises."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from hypercache.resp.execution.call import OUT_OF_MEMORY, ComesLaterError, call
+from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.replies import error
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+
+def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
+    """Run a command on data that is known to run here. The caller counts it. Raises ComesLaterError if it has to wait."""
+    if session.server.aside.away:
+        # Until then its keys may have gone elsewhere.
+        raise ComesLaterError(lambda done: session.server.aside.after(partial(submit, session, request, done)))
+    if entry.denies_oom and not session.keyspace.has_room(session.store):
+        return error(OUT_OF_MEMORY)
+    if session.server.write_refusal and "write" in entry.flags:
+        return error(session.server.write_refusal)
+    session.asked = request
+    reply = call(session, entry, request)
+    if reply is None:
+        start, session.later = session.later, None
+        assert start is not None, f"{entry.name} answers, now or later"
+        raise ComesLaterError(start)
+    return reply
+
+
+def runs_at_once(session: Session) -> bool:
+    """Say whether commands on the selected store run here, whatever their keys, and are answered at once."""
+    if session.clustered:
+        return False
+    store, router = session.store, session.server.router
+    if store.log is not None or store.guard is not None or store.source is not None or store.pressure is not None:
+        return False
+    return router is None or (not router.relays and router.owned(store) is None)
+
+
+def _answer(session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+    try:
+        reply = call_here(session, entry, request)
+    except ComesLaterError as late:
+        late.start(done)
+    else:
+        done(reply)
+
+
+def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]) -> None:
+    """Run a command with the session's store, protocol and rights. ``done`` gets the reply, perhaps before this returns."""
+    store = session.store
+    entry = session.server.table.resolve(request)
+    assert entry is not None, "it is one of ours"
+    log = store.log
+    if log is not None and entry.runs_script:
+        # It asks the log itself.
+        _answer(session, entry, request, done)
+        return
+    if log is not None:
+        refusal = log.refuses(entry, request)
+        if refusal is None and entry.denies_oom and not session.keyspace.make_room(store):
+            refusal = OUT_OF_MEMORY
+        if refusal is not None:
+            done(error(refusal))
+        elif "write" in entry.flags:
+            log.write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
+        else:
+            log.read(lambda fault: _answer(session, entry, request, done) if fault is None else done(error(fault)))
+        return
+
+    def answered(replies: Sequence[bytes] | bytes) -> None:
+        done(replies if isinstance(replies, bytes) else replies[0])
+
+    router, run_one = session.server.router, partial(call_here, session)
+    replies: Sequence[bytes] | bytes | None
+    if router is None:
+        replies = run_here(store, [entry], [request], run_one, answered)
+    else:
+        replies = router.run(session, [entry], [request], run_one, answered)
+    if replies is not None:
+        answered(replies)

@@ -1,0 +1,1 @@
+"""Lua scripts and functions: EVAL, FCALL and the script cache."""

@@ -1,0 +1,298 @@
+"""The scripts family: EVAL, EVALSHA, their forms for scripts that write nothing, and SCRIPT.
+
+A script runs at the node that has its keys. Where that one does not know a digest, it asks the others for the text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution.call import call
+from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil
+from hypercache.resp.reply_scanner import text_of
+from hypercache.resp.table import Command, CommandFunction, command, container
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+_GROUP: Final = "scripting"
+_SINCE: Final = "2.6.0"
+_FLAGS: Final = "noscript stale"
+_INTERNAL: Final = "hypercache.script"
+_IDLE: Final = b"-NOTBUSY"
+_SHA_BYTES: Final = 40
+_BY_DIGEST: Final = (b"evalsha", b"evalsha_ro")
+_NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
+
+
+def places_of_keys(request: Sequence[bytes]) -> Sequence[int]:
+    """Return where the keys of a call stand: ``name script numkeys key …``."""
+    count = int(request[2]) if len(request) > 2 and request[2].isdigit() else 0
+    return range(3, 3 + count) if count <= len(request) - 3 else ()
+
+
+def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunction], Command]:
+    """Declare a command that calls a script, or a function; ``_ro`` for those that write nothing."""
+    reads_only = name.endswith("_ro")
+    return command(
+        name,
+        -3,
+        "noscript readonly stale" if reads_only else "noscript write stale",
+        summary,
+        find_keys=places_of_keys,
+        group=_GROUP,
+        since=since,
+        runs_script=True,
+    )
+
+
+def count_of_keys(args: list[bytes], refusal: str = "value is not an integer or out of range") -> int:
+    """Return how many keys a call has. Raises CommandError where it says something else than there are."""
+    count = parse_int(args[2], refusal)
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    return count
+
+
+def for_nodes(function: CommandFunction) -> CommandFunction:
+    """Have a proxy, which runs no scripts, ask a node instead."""
+
+    @wraps(function)
+    def run(session: Session, args: list[bytes]) -> bytes | None:
+        router = session.server.router
+        if router is None or not router.relays or (entry := session.server.table.resolve(args)) is None:
+            return function(session, args)
+        session.later = partial(router.ask_any, session, entry, args)
+        return None
+
+    return run
+
+
+# Evaluating
+
+
+def _evaluate(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
+    count_of_keys(args)
+    scripting = session.server.scripting
+    return scripting.run(session, scripting.scripts.of(args[1]), args, reads_only=reads_only)
+
+
+def _evaluate_known(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
+    if len(args[1]) != _SHA_BYTES:
+        raise CommandError(_NO_SCRIPT)
+    count_of_keys(args)
+    scripting = session.server.scripting
+    if not session.server.aside.is_within and fetch(session, args, [args]):
+        return None
+    script = scripting.scripts.get(args[1])
+    if script is None:
+        raise CommandError(_NO_SCRIPT)
+    return scripting.run(session, script, args, reads_only=reads_only)
+
+
+def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) -> bool:
+    """Ask other nodes for scripts whose digests are unknown here.
+
+    ``request`` is the client's command. It is run again once they have answered. Returns False if there is nothing to ask for.
+    """
+    if session.server.router is None:
+        return False
+    scripts = session.server.scripting.scripts
+    digests = [each[1] for each in calls if each[0].lower() in _BY_DIGEST and len(each) > 1 and scripts.may_be_elsewhere(each[1])]
+    if not digests:
+        return False
+
+    def found(done: Callable[[bytes], None]) -> None:
+        for digest in digests:
+            if scripts.get(digest) is None:
+                scripts.miss(digest)
+        submit(session, request, done)
+
+    session.later = lambda done: find_elsewhere(session, digests, lambda: found(done))
+    return True
+
+
+def find_elsewhere(session: Session, digests: Sequence[bytes], then: Callable[[], None]) -> None:
+    """Ask the other nodes for scripts that are not here; ``then`` is called when they have answered."""
+    router, scripts = session.server.router, session.server.scripting.scripts
+    missing = [digest for digest in dict.fromkeys(digests) if scripts.get(digest) is None]
+
+    def next_one() -> None:
+        if not missing or router is None:
+            then()
+            return
+        digest = missing.pop()
+        router.ask_others(session, script_text, [_INTERNAL.encode(), b"text", digest], take)
+
+    def take(replies: list[bytes]) -> None:
+        for reply in replies:
+            if reply.startswith(b"$") and not reply.startswith(b"$-"):
+                # It was compiled there; here there may be no memory for it.
+                with suppress(CommandError):
+                    scripts.of(text_of(reply))
+                break
+        next_one()
+
+    next_one()
+
+
+@runs_script("eval", "Executes a server-side Lua script.", _SINCE)
+def eval_(session: Session, args: list[bytes]) -> bytes | None:
+    """Run a script: ``EVAL script numkeys key … argument …``."""
+    return _evaluate(session, args, reads_only=False)
+
+
+@runs_script("eval_ro", "Executes a read-only server-side Lua script.", "7.0.0")
+def eval_ro(session: Session, args: list[bytes]) -> bytes | None:
+    return _evaluate(session, args, reads_only=True)
+
+
+@runs_script("evalsha", "Executes a server-side Lua script by SHA1 digest.", _SINCE)
+def evalsha(session: Session, args: list[bytes]) -> bytes | None:
+    """Run a script that was loaded or evaluated before, by its digest."""
+    return _evaluate_known(session, args, reads_only=False)
+
+
+@runs_script("evalsha_ro", "Executes a read-only server-side Lua script by SHA1 digest.", "7.0.0")
+def evalsha_ro(session: Session, args: list[bytes]) -> bytes | None:
+    return _evaluate_known(session, args, reads_only=True)
+
+
+# What is known
+
+
+_command = partial(command, group=_GROUP)
+
+
+@_command(f"{_INTERNAL}|text", 3, _FLAGS, "Returns the text of a script, for another node.", between_nodes=True)
+def script_text(session: Session, args: list[bytes]) -> bytes:
+    """Answer the text of a script that is here, else nil."""
+    script = session.server.scripting.scripts.get(args[2])
+    return bulk_or_nil(session.resp, None if script is None else script.text)
+
+
+@_command(f"{_INTERNAL}|flush", 2, _FLAGS, "Forgets all scripts, for another node.", between_nodes=True)
+def script_forget(session: Session, args: list[bytes]) -> bytes:
+    session.server.scripting.scripts.flush()
+    return OK
+
+
+@_command("script|load", 3, _FLAGS, "Loads a server-side Lua script.", since=_SINCE)
+@for_nodes
+def load(session: Session, args: list[bytes]) -> bytes:
+    """Keep a script; answer its digest."""
+    return bulk(session.server.scripting.scripts.of(args[2], stays=True).name)
+
+
+@_command("script|exists", -3, _FLAGS, "Determines whether scripts are known.", since=_SINCE)
+@for_nodes
+def exists(session: Session, args: list[bytes]) -> bytes | None:
+    """Answer for each digest whether there is such a script, here or at another node."""
+    scripts, digests = session.server.scripting.scripts, args[2:]
+
+    def found() -> bytes:
+        return array([ZERO if scripts.get(digest) is None else ONE for digest in digests])
+
+    if session.server.router is None or None not in map(scripts.get, digests):
+        return found()
+    session.later = lambda done: find_elsewhere(session, digests, lambda: done(found()))
+    return None
+
+
+@_command("script|flush", -2, _FLAGS, "Removes all scripts, at all nodes.", since=_SINCE)
+@for_nodes
+def flush(session: Session, args: list[bytes]) -> bytes | None:
+    """Forget all scripts: ``FLUSH [ASYNC|SYNC]``."""
+    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC")):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    session.server.scripting.scripts.flush()
+    router = session.server.router
+    if router is None:
+        return OK
+    session.later = lambda done: router.ask_others(session, script_forget, [_INTERNAL.encode(), b"flush"], lambda _: done(OK))
+    return None
+
+
+@_command(f"{_INTERNAL}|kill", 3, f"{_FLAGS} allow_busy", "Ends what runs here, for another node.", between_nodes=True)
+def kill_here(session: Session, args: list[bytes]) -> bytes:
+    """End the ``script`` or ``function`` that runs here."""
+    session.server.scripting.kill(named=args[2] == b"script")
+    return OK
+
+
+def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
+    """End the ``script`` or ``function`` that runs, here or at another node: who called it need not know where that is."""
+    router = session.server.router
+    request = [_INTERNAL.encode(), b"kill", kind]
+    own = call(session, kill_here, request) or b""
+    if router is None or not own.startswith(_IDLE):
+        return own
+
+    def answered(done: Callable[[bytes], None], replies: list[bytes]) -> None:
+        done(next((reply for reply in replies if not reply.startswith((_IDLE, b"-CLUSTERDOWN"))), own))
+
+    session.later = lambda done: router.ask_others(session, kill_here, request, partial(answered, done))
+    return None
+
+
+@_command("script|kill", 2, f"{_FLAGS} allow_busy", "Ends the script that runs.", since=_SINCE)
+@for_nodes
+def kill(session: Session, args: list[bytes]) -> bytes | None:
+    """End the script that runs, if it has written nothing."""
+    return kill_anywhere(session, b"script")
+
+
+script_between = container(
+    _INTERNAL,
+    "What nodes ask each other about scripts.",
+    (script_text, script_forget, kill_here),
+    flags=_FLAGS,
+    group=_GROUP,
+    cluster_wide=True,
+)
+
+
+@_command("script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0")
+def debug(session: Session, args: list[bytes]) -> bytes:
+    """Take NO: there is no debugger."""
+    if args[2].upper() not in (b"YES", b"SYNC", b"NO"):
+        raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
+    if args[2].upper() != b"NO":
+        raise CommandError("ERR there is no debugger for scripts here; redis.log() writes to the node's log")
+    return OK
+
+
+script = container(
+    "script",
+    "A container for Lua scripts management commands.",
+    (load, exists, flush, kill, debug),
+    flags="noscript",
+    group=_GROUP,
+    since=_SINCE,
+    cluster_wide=True,
+    usage=(
+        "DEBUG (YES|SYNC|NO)",
+        "    Set the debug mode for subsequent scripts executed.",
+        "EXISTS <sha1> [<sha1> ...]",
+        "    Return information about the existence of the scripts in the script cache.",
+        "FLUSH [ASYNC|SYNC]",
+        "    Flush the Lua scripts cache. Very dangerous on replicas.",
+        "    When called without the optional mode argument, the behavior is determined by the",
+        "    lazyfree-lazy-user-flush configuration directive. Valid modes are:",
+        "    * ASYNC: Asynchronously flush the scripts cache.",
+        "    * SYNC: Synchronously flush the scripts cache.",
+        "KILL",
+        "    Kill the currently executing Lua script.",
+        "LOAD <script>",
+        "    Load a script into the scripts cache without executing it.",
+    ),
+    usage_since="5.0.0",
+)

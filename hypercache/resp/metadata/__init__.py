@@ -1,0 +1,1 @@
+"""Command metadata for COMMAND: syntax, tips, key specifications and ACL categories."""

@@ -1,0 +1,1 @@
+"""Command statistics: rates, latency, SLOWLOG, MONITOR and tracing."""

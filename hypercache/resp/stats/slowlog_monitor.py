@@ -1,0 +1,221 @@
+"""What operators see of the commands that run: the slow ones (SLOWLOG), and all as they come (MONITOR)."""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution.run_as import own_request
+from hypercache.resp.replies import OK, array, bulk, bulks, integer
+from hypercache.resp.stats.latency import Latencies
+from hypercache.resp.table import command, container
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.context import ServerContext
+    from hypercache.resp.session import Session
+
+_ARGUMENTS_MAX_COUNT: Final = 32
+_ARGUMENT_MAX_BYTES: Final = 128
+_REDACTED: Final = b"(redacted)"
+_HASTY_MICROSECONDS: Final = 1000
+"""Under this bound what the compiled core runs may count as slow."""
+
+_ESCAPED: Final = {
+    ord("\n"): b"\\n",
+    ord("\r"): b"\\r",
+    ord("\t"): b"\\t",
+    7: b"\\a",
+    8: b"\\b",
+    ord('"'): b'\\"',
+    ord("\\"): b"\\\\",
+}
+
+
+def without_secrets(request: list[bytes]) -> list[bytes]:
+    """Return a request as others may see it: passwords are left out."""
+    # What runs for another node's client has its user's passwords, if only hashed ones.
+    request = own_request(request)
+    name = request[0].lower()
+    if name == b"auth":
+        return [request[0], *[_REDACTED] * (len(request) - 1)]
+    if name == b"acl" and len(request) > 2 and request[1].lower() == b"setuser":
+        return [*request[:2], *[_REDACTED] * (len(request) - 2)]
+    if name == b"config" and request[1:2] and request[1].lower() == b"set":
+        secret = (b"requirepass", b"masterauth", b"masteruser")
+        return [
+            *request[:2],
+            *(_REDACTED if at and request[at + 1].lower() in secret else each for at, each in enumerate(request[2:])),
+        ]
+    for at, each in enumerate(request):
+        # HELLO and MIGRATE.
+        if each.lower() in (b"auth", b"auth2") and name in (b"hello", b"migrate"):
+            return [*request[: at + 1], *[_REDACTED] * len(request[at + 1 :])]
+    return request
+
+
+class Observed:
+    """The slow commands of a node, and who sees all."""
+
+    def __init__(self, server: ServerContext) -> None:
+        self._server = server
+        self._next = 0
+        self.timer: Callable[[], int] = lambda: 0  # returns nanoseconds, from whenever on
+        self.took_ns = 0
+        self._slower_than = 10_000
+        self.slow_ns = self._slower_than * 1000
+        self.entries: deque[bytes] = deque(maxlen=128)  # the slow ones, the last first, as SLOWLOG GET answers them
+        self.monitors: dict[Session, None] = {}  # who sees all
+        self.latencies = Latencies()
+        self.tells_latencies = True  # whether INFO says how long commands took
+        self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # and how long that was for so many of a hundred
+
+    @property
+    def slower_than(self) -> int:
+        """From how many microseconds on a command is slow; below 0: none is."""
+        return self._slower_than
+
+    @slower_than.setter
+    def slower_than(self, microseconds: int) -> None:
+        self._slower_than = microseconds
+        self._bound()
+
+    @property
+    def latency_threshold(self) -> int:
+        """From how many milliseconds on LATENCY has a command; 0: it has none."""
+        return self.latencies.threshold_ms
+
+    @latency_threshold.setter
+    def latency_threshold(self, milliseconds: int) -> None:
+        self.latencies.threshold_ms = milliseconds
+        self._bound()
+
+    def _bound(self) -> None:
+        """See from when on a command is to be looked at."""
+        bounds = [self._slower_than * 1000] if self._slower_than >= 0 else []
+        if self.latencies.threshold_ms:
+            bounds.append(self.latencies.threshold_ms * 1_000_000)
+        self.slow_ns = min(bounds, default=1 << 62)
+        self._server.choose_engine()
+
+    @property
+    def capacity(self) -> int:
+        """How many slow commands are remembered."""
+        return self.entries.maxlen or 0
+
+    @capacity.setter
+    def capacity(self, count: int) -> None:
+        self.entries = deque(list(self.entries)[:count], maxlen=count)
+
+    @property
+    def sees_all(self) -> bool:
+        """Whether each command is to be seen, however fast it is."""
+        return bool(self.monitors) or 0 <= self._slower_than < _HASTY_MICROSECONDS
+
+    def note_slow(self, session: Session, request: list[bytes], microseconds: int) -> None:
+        """Remember a command that took long."""
+        threshold_ms = self.latencies.threshold_ms
+        if threshold_ms and microseconds >= threshold_ms * 1000:
+            entry = self._server.table.resolve(request)
+            event = "fast-command" if entry is not None and "fast" in entry.flags else "command"
+            self.latencies.note(event, session.last_ms // 1000, microseconds // 1000)
+        if not 0 <= self._slower_than <= microseconds:
+            return
+        shown = [
+            each
+            if len(each) <= _ARGUMENT_MAX_BYTES
+            else b"%b... (%d more bytes)" % (each[:_ARGUMENT_MAX_BYTES], len(each) - _ARGUMENT_MAX_BYTES)
+            for each in without_secrets(request)[:_ARGUMENTS_MAX_COUNT]
+        ]
+        if len(request) > _ARGUMENTS_MAX_COUNT:
+            shown[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
+        numbers = map(integer, (self._next, session.last_ms // 1000, microseconds))
+        self.entries.appendleft(array([*numbers, bulks(shown), bulk(session.address.encode()), bulk(session.name)]))
+        self._next += 1
+
+    def show(self, session: Session, request: list[bytes]) -> None:
+        """Show a command to those who see all."""
+        entry = self._server.table.resolve(request)
+        hidden = request[0].lower() in (b"auth", b"config", b"monitor", b"acl", b"debug")
+        if hidden or entry is None or not entry.accepts(len(request)):
+            return
+        place = f"{session.last_ms / 1000:.6f} [{max(0, session.keyspace.index_of(session.store))} {session.address}]"
+        line = b"+%b %b\r\n" % (place.encode(), b" ".join(map(_quoted, without_secrets(request))))
+        for each in list(self.monitors):
+            # Who leaves by RESET sees nothing more, that neither.
+            if each is not session or entry.name != "reset":
+                each.push(line)
+
+    def watch(self, session: Session) -> None:
+        """Show all commands to a client from now on."""
+        self.monitors[session] = None
+        self._server.choose_engine()
+
+    def leave(self, session: Session) -> None:
+        """Show a client nothing more."""
+        if session in self.monitors:
+            del self.monitors[session]
+            self._server.choose_engine()
+
+
+def _quoted(text: bytes) -> bytes:
+    shown = (_ESCAPED.get(each) or (bytes((each,)) if 0x20 <= each < 0x7F else b"\\x%02x" % each) for each in text)
+    return b'"%b"' % b"".join(shown)
+
+
+_FLAGS: Final = "admin loading stale"
+
+
+_command = partial(command, group="server", since="2.2.12")
+
+
+@_command("monitor", 1, "admin noscript loading stale", "Listens for all requests received by the server.", since="1.0.0")
+def monitor(session: Session, args: list[bytes]) -> bytes:
+    session.server.observed.watch(session)
+    return OK
+
+
+@_command("slowlog|get", -2, _FLAGS, "Returns the slow log's entries.")
+def slowlog_get(session: Session, args: list[bytes]) -> bytes:
+    """Answer the last slow commands: ``SLOWLOG GET [count]``."""
+    count = parse_int(args[2]) if len(args) > 2 else 10
+    if count < -1:
+        raise CommandError("ERR count should be greater than or equal to -1")
+    entries = list(session.server.observed.entries)
+    return array(entries if count == -1 else entries[:count])
+
+
+@_command("slowlog|len", 2, _FLAGS, "Returns the number of entries in the slow log.")
+def slowlog_len(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(session.server.observed.entries))
+
+
+@_command("slowlog|reset", 2, _FLAGS, "Clears all entries from the slow log.")
+def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
+    session.server.observed.entries.clear()
+    return OK
+
+
+slowlog = container(
+    "slowlog",
+    "A container for slow log commands.",
+    (slowlog_get, slowlog_len, slowlog_reset),
+    group="server",
+    since="2.2.12",
+    usage=(
+        "GET [<count>]",
+        "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
+        "    Entries are made of:",
+        "    id, timestamp, time in microseconds, arguments array, client IP and port,",
+        "    client name",
+        "LEN",
+        "    Return the length of the slowlog.",
+        "RESET",
+        "    Reset the slowlog.",
+    ),
+    usage_since="6.2.0",
+)

@@ -1,0 +1,84 @@
+"""What every role begins with, whatever it does then."""
+
+from __future__ import annotations
+
+import random
+import secrets
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.logger import Logger
+
+from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.core import COMPILED, REASON
+from hypercache.net.reactor.epoll import lean_reactor
+from hypercache.net.tracing import Tracer, make_exporter
+from hypercache.persistence.identity import Identity
+from hypercache.plugin_loader import load_plugins
+from hypercache.plugin_loader.stopwatch import Stopwatch
+from hypercache.roles.process.fd_limits import share_descriptors
+from hypercache.roles.settings.exposure import check_exposure
+from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.ports import Ports
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.cluster.observer import Follower
+    from hypercache.config import Settings
+    from hypercache.store import Keyspace
+
+_log = Logger()
+_SHORT_IDS: Final = 1 << 32
+"""Ids below this were chosen by somebody: those that are drawn have 64 bits."""
+
+
+def default_name(role: str, node_id: int) -> str:
+    """Return the name of a process that was given none: its role, and its id or the beginning of that."""
+    return f"{role}-{node_id}" if node_id < _SHORT_IDS else f"{role}-{f'{node_id:016x}'[:8]}"
+
+
+class Basis:
+    """The ports, plug-ins, identity, name and tracer of a process. Raises ConfigurationError for unusable settings."""
+
+    def __init__(self, role: str, settings: Settings, sections: Iterable[str], reactor: Any) -> None:
+        _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
+        check_exposure(settings)
+        # `settings`: how it is set up, as far as the process may have so many files open.
+        self.settings = settings = share_descriptors(settings)
+        # `reactor`: runs it; sockets of clients cost less there.
+        self.reactor = reactor = lean_reactor(reactor)
+        self.ports = Ports(settings, sections, reactor)
+        self.stopwatch = Stopwatch(reactor)
+        self.plugins = self.stopwatch.over(load_plugins(settings.plugins))
+        self.rng = random.Random(secrets.randbits(128))  # its luck, for all but keys
+        node = settings.node
+        # Who it is; its data directory is its own from now on.
+        self.identity = Identity(Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id)
+        self._role = role
+        node_id = self.identity.node_id
+        self.name = node.name or default_name(role, node_id)
+        exporter = make_exporter(settings.tracing, reactor=reactor, node_id=node_id, name=self.name)
+        self.tracer = Tracer(settings.tracing, rng=self.rng, wall=time.time, node_id=node_id, exporter=exporter)
+
+    def peering(self, keyspace: Keyspace, **parts: Any) -> Peering:
+        """Return the port for peers, with the role's own ``parts``. Raises ConfigurationError for bad keys or certificates."""
+        return Peering(
+            self.settings,
+            self.identity,
+            self.name,
+            self.plugins,
+            keyspace=keyspace,
+            reactor=self.reactor,
+            rng=self.rng,
+            wall=time.time,
+            tracer=self.tracer,
+            **parts,
+        )
+
+    def status(self, follower: Follower) -> dict[str, Any] | None:
+        """Return the cluster as a role outside the Raft group knows it, as data for JSON; None while it knows none."""
+        state = follower.state
+        own = GroupStatus(node_id=self.identity.node_id, name=self.name, role=self._role)
+        return status_report(state, own) if state.version else None

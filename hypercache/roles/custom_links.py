@@ -1,0 +1,245 @@
+"""Links for a program's own messages: the protocol between nodes, without a cache around it."""
+
+from __future__ import annotations
+
+import inspect
+import random
+import secrets
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from zope.interface import implementer
+
+from hypercache.cluster.dialer import Dialer
+from hypercache.config import given_settings
+from hypercache.errors import ConfigurationError
+from hypercache.interfaces import IMessageHandler
+from hypercache.net.addresses import format_address
+from hypercache.net.auth.providers import provider_named
+from hypercache.net.endpoints import make_endpoint
+from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.metrics import MessageMetrics
+from hypercache.net.peers.factory import PeerFactory
+from hypercache.net.peers.handler_registry import Router
+from hypercache.net.peers.handshake import speaks_ours
+from hypercache.net.tls.port import port_tls
+from hypercache.roles.settings.exposure import check_exposure
+from hypercache.roles.wiring.cluster_port import link_settings
+from hypercache.wire import Capability, Message, NodeType
+from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
+from hypercache.wire.messages import NONCE_BYTES, SCHEMA, Hello, HelloReply
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from hypercache.net.peers.context import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
+
+    Handle = Callable[[PeerContext, Any], Any]
+
+_CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING | Capability.SEALS
+
+
+class Listening:
+    """A port that takes links.
+
+    Attributes:
+        address: where it listens, HOST:PORT.
+    """
+
+    def __init__(self, linking: _Linking, port: Any) -> None:
+        self._linking = linking
+        self._port = port
+        host = port.getHost()
+        self.address: str = format_address(host.host, host.port) if hasattr(host, "port") else str(host)
+
+    @property
+    def links(self) -> list[PeerLink]:
+        """The links that are open, in their order."""
+        return list(self._linking.peers.links)
+
+    def stop(self) -> Deferred[None]:
+        """Take no more links, and end those that there are when what was asked is answered."""
+        return ensureDeferred(self._stop())
+
+    async def _stop(self) -> None:
+        self._linking.peers.accepting = False
+        await self._port.stopListening()
+        for link in self.links:
+            lost = link.when_lost()
+            link.retire("the service stops")
+            await lost
+        self._linking.stop()
+
+
+def listen(
+    address: str,
+    messages: Iterable[type[Message]],
+    handlers: Mapping[type[Message], Handle],
+    settings: Mapping[str, Any] | None = None,
+    reactor: Any = None,
+) -> Deferred[Listening]:
+    """Take links from other programs.
+
+    Args:
+        address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``.
+        messages: the classes that travel, answers too; types 0x80 to 0xEF are free for them.
+        handlers: by the class of a request what answers it: called with the `hypercache.net.peers.context.PeerContext` and the
+            message,
+            it returns the answer, a Deferred or coroutine of it, or None.
+        settings: those of a node that concern links, by their names: ``cluster.*``, ``cluster_tls.*``, ``security.*``,
+            ``compression.*``; a certificate that names a node wants ``node.id``, too.
+        reactor: runs it; None for the one that Twisted has installed.
+
+    Returns:
+        A Deferred of the port. It fails with `hypercache.errors.ConfigurationError` where there can be none.
+    """
+    return ensureDeferred(_listen(address, _Linking(messages, handlers, {**(settings or {}), "cluster.listen": address}, reactor)))
+
+
+async def _listen(address: str, linking: _Linking) -> Listening:
+    check_exposure(linking.settings, ["cluster"])
+    endpoint = make_endpoint(address, "address", linking.reactor)
+    if endpoint is None:
+        raise ConfigurationError(f"address: {address!r} is no place to listen at")
+    linking.start()
+    try:
+        return Listening(linking, await endpoint.listen(linking.port_factory))
+    except Exception as error:
+        linking.stop()
+        raise ConfigurationError(f"cannot listen on {address}: {error}") from error
+
+
+def connect(
+    address: str,
+    messages: Iterable[type[Message]],
+    handlers: Mapping[type[Message], Handle] | None = None,
+    settings: Mapping[str, Any] | None = None,
+    reactor: Any = None,
+) -> Deferred[PeerLink]:
+    """Link with a program that listens.
+
+    Args:
+        address: HOST:PORT.
+        messages: as for `listen`.
+        handlers: the same for what the other side asks.
+        settings: as for `listen`; both sides need the same keys.
+        reactor: runs it; None for the one that Twisted has installed.
+
+    Returns:
+        A Deferred of the link: ``request`` sends a message and returns a Deferred of its answer, ``send`` waits for none,
+        ``open_stream`` and ``send_on`` make a transfer that holds nothing up, ``when_lost`` tells of its end, ``retire`` ends it
+        in good order. It fails with a `hypercache.errors.HyperCacheError` that says why there can be no link.
+    """
+    return ensureDeferred(_connect(address, _Linking(messages, handlers or {}, settings or {}, reactor)))
+
+
+async def _connect(address: str, linking: _Linking) -> PeerLink:
+    secure = None if linking.tls is None else linking.tls.client
+    timeout = linking.settings.cluster.connect_timeout
+    dialer = Dialer(linking.peers, linking.reactor, linking.rng, connect_timeout=timeout, secure=secure)
+    linking.start()
+    try:
+        link = await dialer.open(address, 0, base_peer=False)
+    except BaseException:
+        linking.stop()
+        raise
+    link.when_lost().addCallback(lambda _: linking.stop())
+    return link
+
+
+class _Linking:
+    """What the links of one port, or one dialled link, are made of. Whoever has the keys may link.
+
+    Raises ConfigurationError for bad settings, keys or certificates, and SchemaError for a bad or conflicting message.
+    """
+
+    def __init__(
+        self, messages: Iterable[type[Message]], handlers: Mapping[type[Message], Handle], settings: Mapping[str, Any], reactor: Any
+    ) -> None:
+        if reactor is None:
+            from twisted.internet import reactor
+        self.reactor: Any = reactor
+        reading = given_settings(settings)
+        if reading.faults:
+            raise ConfigurationError("\n".join(reading.faults))
+        self.settings = reading.settings
+        self.rng = random.Random(secrets.randbits(128))
+        self.wall = time.time
+        self.failure_delay = self.settings.security.failure_delay
+        self._node_id = self.settings.node.id or secrets.randbits(63) + 1
+        self._schema = SCHEMA.extended(messages)
+        self.provider: Any = provider_named(self.settings, self._node_id, time.time, ())
+        self.tls = port_tls(self.settings.cluster_tls, "cluster_tls", clock=self.reactor, dials=True)
+        router = Router(self._schema, [_Handler(cls.TYPE, handle) for cls, handle in handlers.items()])
+        layers = built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None)
+        metrics = MessageMetrics(self._schema)
+        self.peers = PeerFactory(router, metrics, link_settings(self.settings.cluster), clock=self.reactor, layers=layers)
+        self.peers.terms = self
+        self.port_factory = self.peers if self.tls is None else self.tls.server(self.peers)
+
+    def start(self) -> None:
+        if self.tls is not None:
+            self.tls.start()
+
+    def stop(self) -> None:
+        if self.tls is not None:
+            self.tls.stop()
+
+    # Terms (`hypercache.net.peers.handshake`)
+
+    def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
+        capabilities = _CAPABILITIES
+        if not self.settings.security.signing:
+            capabilities &= ~Capability.SIGNING
+        if self.settings.compression.codec != "off":
+            capabilities |= Capability.COMPRESSION
+        if self.tls is not None:
+            capabilities |= Capability.TLS
+        return cls(
+            lowest_version=BASE_VERSION,
+            highest_version=HIGHEST_VERSION,
+            capabilities=int(capabilities),
+            node_id=self._node_id,
+            boot=1,
+            cluster_id=self.settings.cluster.id,
+            node_type=NodeType.CACHE,
+            clock=int(self.wall() * 1000) << 16,
+            nonce=secrets.token_bytes(NONCE_BYTES),
+            max_frame=self.settings.cluster.max_frame,
+            schema_hash=self._schema.hash(),
+            key_id=key_id,
+            name=self.settings.node.name,
+            client_address="",
+            cluster_address="",
+        )
+
+    def judge(self, link: PeerLink, greeting: Hello | HelloReply) -> str | None:
+        """Return why the link cannot be, None where it can."""
+        if not speaks_ours(greeting):
+            return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
+        link.node_id = greeting.node_id
+        return None
+
+    def renew(self, link: PeerLink) -> None:
+        """Leave it to the program to link again when the credentials have ended."""
+
+    def settle(self, link: PeerLink) -> str | None:
+        """Keep every link."""
+        return None
+
+
+@implementer(IMessageHandler)
+class _Handler:
+    """Has a function answer the messages of a type."""
+
+    requires_auth = True
+
+    def __init__(self, message_type: int, handle: Handle) -> None:
+        self.message_type = message_type
+        self._handle = handle
+
+    def handle(self, context: PeerContext, message: Message) -> Any:
+        answer = self._handle(context, message)
+        return ensureDeferred(answer) if inspect.iscoroutine(answer) else answer

@@ -1,0 +1,148 @@
+"""A role as a process: started by hand, as a daemon, or by a service manager; told to read its settings again; stopped."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import time
+from contextlib import chdir, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from hypercache.errors import ConfigurationError
+from hypercache.limits import START_WATCHED_SECONDS
+from hypercache.roles.process.huge_pages import use_huge_pages
+from hypercache.roles.process.signals import take_signals
+from hypercache.roles.process.systemd import ServiceManager
+from hypercache.roles.process.tuning import end_start, keep_free_memory, tune_garbage_collection
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, MutableMapping
+
+    from hypercache.config import Settings
+    from hypercache.roles.role import Role
+
+_log = Logger()
+
+
+class Launch(Service):
+    """Runs a role.
+
+    A daemon's role is made after twistd's fork, which threads and some kernel objects do not survive. twistd waits a while for the
+    start, so that whoever typed the command sees why it fails. Raises ConfigurationError, PluginError or StorageError if the role
+    cannot be made; with a daemon that shows later.
+    """
+
+    def __init__(
+        self,
+        make: Callable[[Settings], Role],
+        settings: Settings,
+        read: Callable[[], Settings],
+        reactor: Any,
+        twistd: MutableMapping[str, Any] | None,
+    ) -> None:
+        self._make = make
+        self._read = read  # returns the settings as they are by then; raises ConfigurationError where something is wrong with them
+        self._reactor = reactor
+        # `twistd`: the options of twistd; None where something else runs the service.
+        self._twistd = twistd = twistd or {}
+        self._settings = settings
+        self._serves = False
+        self._directory = Path.cwd()
+        self._forks = not twistd.get("nodaemon", True)
+        # Those who hear how the start ends: the terminal, and twistd.
+        self._terminal = self._waiting = -1
+        self._patience: Any = None
+        self._role: Role | None = None
+        self._fault: Failure | None = None
+        if self._forks:
+            with suppress(OSError):
+                self._terminal = os.dup(2)
+        else:
+            self._role = make(self._settings)
+
+    def privilegedStartService(self) -> None:
+        """Make the role of a daemon."""
+        if self._forks:
+            try:
+                # twistd may have gone elsewhere; what the settings name is where it was started.
+                with chdir(self._directory):
+                    self._role = self._make(self._settings)
+            except Exception:  # noqa: BLE001 - whatever it is, it is told below
+                self._fault = Failure()
+
+    def startService(self) -> None:
+        """Start the role."""
+        super().startService()
+        self._manager = ServiceManager(os.environ, self._reactor)
+        self._manager.starting()
+        if self._forks:
+            # twistd would say now that all went well.
+            self._waiting, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
+            self._patience = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
+        take_signals(self._reactor, self._reload)
+        if self._role is not None:
+            self._role.let_go = lambda: self._reactor.callLater(0, self._reactor.stop)
+            self._role.startService()
+            self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
+        elif self._fault is not None:
+            self._cannot_start(self._fault)
+
+    def stopService(self) -> Deferred[Any]:
+        """Stop it in good order."""
+        self._manager.stopping()
+        stopping: Deferred[Any] = maybeDeferred(self._role.stopService) if self._role is not None else succeed(None)
+        return stopping.addCallback(lambda _: super(Launch, self).stopService())
+
+    def _has_started(self) -> None:
+        """Tell who waits for that."""
+        self._is_over()
+        tune_garbage_collection()
+        keep_free_memory()
+        use_huge_pages()
+        self._serves = True
+        self._manager.ready()
+        self._tell("")
+
+    def _cannot_start(self, failure: Failure) -> None:
+        """End the process with a clear line."""
+        self._is_over()
+        fault = end_start(self._reactor, failure)
+        self._manager.tell(f"STATUS={fault}")
+        # At the very end: by then the ports are free, and there is no pid file any more.
+        atexit.register(self._tell, fault)
+
+    def _is_over(self) -> None:
+        if self._patience is not None and self._patience.active():
+            self._patience.cancel()
+
+    def _tell(self, fault: str) -> None:
+        terminal, waiting = self._terminal, self._waiting
+        self._terminal = self._waiting = -1
+        with suppress(OSError):
+            if terminal >= 0:
+                os.write(terminal, f"hypercache: {fault}\n".encode() if fault else b"")
+                os.close(terminal)
+            if waiting >= 0:
+                os.write(waiting, b"1 it cannot start" if fault else b"0")
+                os.close(waiting)
+
+    def _reload(self) -> None:
+        """Take settings, keys and certificates anew, as far as that can be."""
+        if self._serves:
+            self._manager.tell("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        assert self._role is not None, "it has started"
+        try:
+            with chdir(self._directory):
+                settings = self._read()
+                self._role.reload(self._settings, settings)
+            self._settings = settings
+        except ConfigurationError as error:
+            _log.error("the settings stay as they were: {reason}", reason=error)
+        if self._serves:
+            self._manager.ready()

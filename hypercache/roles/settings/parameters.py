@@ -1,0 +1,182 @@
+"""The settings of a node that CONFIG GET and CONFIG SET reach, by Redis' names."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from hypercache.errors import ConfigurationError
+from hypercache.resp.parameters import Parameter, Parameters, parse_integer, parse_memory
+from hypercache.roles.process.fd_limits import clients_that_fit
+from hypercache.roles.settings.fixed_parameters import fixed_parameters
+from hypercache.roles.settings.unused_parameters import unused_parameters
+from hypercache.store.eviction import REDIS_NAMES, policy_named
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.config import Settings
+    from hypercache.net.resp_server.protocol import ClientLimits
+    from hypercache.resp import ServerContext
+    from hypercache.resp.lua.runner import Scripting
+    from hypercache.resp.stats.slowlog_monitor import Observed
+    from hypercache.store import EvictionPolicy, Keyspace
+    from hypercache.values.encoding_limits import Packing
+
+_INT_MAX = (1 << 31) - 1
+_LONG_MAX = (1 << 63) - 1
+_CLASSES = ("normal", "pubsub")
+
+
+def node_parameters(
+    settings: Settings,
+    keyspace: Keyspace,
+    server: ServerContext,
+    limits: ClientLimits,
+    policies: Mapping[str, EvictionPolicy],
+    port_of: Callable[[str], int],
+) -> Parameters:
+    """Return the settings of a node."""
+    return Parameters(
+        [
+            *_of_memory(keyspace, policies),
+            *_of_clients(server, limits, settings.cluster.handshakes_max),
+            *_of_scripts(server.scripting),
+            *_of_users(server),
+            _number("slowlog-log-slower-than", server.observed, "slower_than", -1),
+            _number("slowlog-max-len", server.observed, "capacity"),
+            _number("latency-monitor-threshold", server.observed, "latency_threshold"),
+            *_of_latencies(server.observed),
+            _number("tracking-table-max-keys", server.trackers, "max_keys", highest=_LONG_MAX),
+            Parameter("notify-keyspace-events", lambda: server.events.classes, partial(setattr, server.events, "classes")),
+            *_packing(server.packing),
+            *fixed_parameters(settings, port_of),
+            *unused_parameters(),
+        ]
+    )
+
+
+def _number(name: str, owner: object, field: str, lowest: int = 0, highest: int = _INT_MAX) -> Parameter:
+    """Return a setting that is a field of its owner, and a whole number."""
+
+    def write(value: str) -> None:
+        setattr(owner, field, parse_integer(value, lowest, highest))
+
+    return Parameter(name, lambda: str(int(getattr(owner, field))), write)
+
+
+def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> list[Parameter]:
+    redis_names = {ours: redis for redis, ours in REDIS_NAMES.items()}
+
+    def set_maxmemory(value: str) -> None:
+        keyspace.maxmemory = parse_memory(value)
+
+    def set_policy(value: str) -> None:
+        try:
+            keyspace.policy = policy_named(value, policies)
+        except ConfigurationError:
+            raise ValueError(f"argument(s) must be one of the following: {', '.join(REDIS_NAMES)}") from None
+
+    return [
+        Parameter("maxmemory", lambda: str(keyspace.maxmemory), set_maxmemory),
+        Parameter("maxmemory-policy", lambda: redis_names.get(keyspace.policy.name, keyspace.policy.name), set_policy),
+        _number("maxmemory-samples", keyspace, "samples", 1, 64),
+    ]
+
+
+def _of_clients(server: ServerContext, limits: ClientLimits, handshakes: int) -> list[Parameter]:
+    def set_max_clients(value: str) -> None:
+        wanted = parse_integer(value, 1, _INT_MAX)
+        fitting = clients_that_fit(wanted, handshakes)
+        if fitting < wanted:
+            raise ValueError(f"so many files may not be open (ulimit -n); there is room for {fitting} clients")
+        limits.max_clients = wanted
+
+    def set_value_max(value: str) -> None:
+        limits.value_max = server.value_max_bytes = max(1024 * 1024, parse_memory(value))
+
+    def set_query_buffer(value: str) -> None:
+        limits.query_buffer = max(1024 * 1024, parse_memory(value))
+
+    def output_limits() -> str:
+        return " ".join(f"{kind} {limits.output_max if kind in _CLASSES else 0} 0 0" for kind in ("normal", "slave", "pubsub"))
+
+    def set_output_limits(value: str) -> None:
+        words = value.lower().split()
+        if not words or len(words) % 4 or any(kind not in (*_CLASSES, "slave", "replica") for kind in words[::4]):
+            raise ValueError("Invalid client class specified in buffer limit configuration.")
+        try:
+            bounds = {kind: parse_memory(bound) for kind, bound in zip(words[::4], words[1::4], strict=True)}
+        except ValueError:
+            raise ValueError("Error in hard, soft or soft_seconds setting in buffer limit configuration.") from None
+        chosen = {bounds[kind] or _LONG_MAX for kind in _CLASSES if kind in bounds}
+        if len(chosen) > 1:
+            raise ValueError("normal and pubsub clients have one limit here")
+        limits.output_max = max(chosen, default=limits.output_max)
+
+    return [
+        Parameter("maxclients", lambda: str(limits.max_clients), set_max_clients),
+        _number("timeout", limits, "idle_timeout"),
+        Parameter("proto-max-bulk-len", lambda: str(limits.value_max), set_value_max),
+        Parameter("client-query-buffer-limit", lambda: str(limits.query_buffer), set_query_buffer),
+        Parameter("client-output-buffer-limit", output_limits, set_output_limits),
+    ]
+
+
+def _of_scripts(scripting: Scripting) -> list[Parameter]:
+    def set_busy_after(value: str) -> None:
+        scripting.busy_after = parse_integer(value, 0, _INT_MAX) / 1000
+
+    names = ("busy-reply-threshold", "lua-time-limit")
+    return [Parameter(name, lambda: str(int(scripting.busy_after * 1000)), set_busy_after) for name in names]
+
+
+def _of_latencies(observed: Observed) -> list[Parameter]:
+    def choose(value: str) -> None:
+        if value.lower() not in ("yes", "no"):
+            raise ValueError("argument must be 'yes' or 'no'")
+        observed.tells_latencies = value.lower() == "yes"
+
+    def set_percentiles(value: str) -> None:
+        try:
+            chosen = tuple(map(float, value.split()))
+        except ValueError:
+            raise ValueError("Invalid latency-tracking-info-percentiles parameters") from None
+        if not all(0 <= each <= 100 for each in chosen):
+            raise ValueError("latency-tracking-info-percentiles parameters should sit between [0.0,100.0]")
+        observed.percentiles = chosen
+
+    def percentiles() -> str:
+        return " ".join([f"{each:.10g}" for each in observed.percentiles])
+
+    return [
+        Parameter("latency-tracking", lambda: "yes" if observed.tells_latencies else "no", choose),
+        Parameter("latency-tracking-info-percentiles", percentiles, set_percentiles),
+    ]
+
+
+def _of_users(server: ServerContext) -> list[Parameter]:
+    users = server.users
+
+    def set_password(value: str) -> None:
+        server.password = value.encode("utf-8", "surrogateescape")
+
+    def set_channels(value: str) -> None:
+        if value.lower() not in ("allchannels", "resetchannels"):
+            raise ValueError("argument(s) must be one of the following: allchannels, resetchannels")
+        users.all_channels = value.lower() == "allchannels"
+
+    return [
+        Parameter("requirepass", lambda: server.password.decode("utf-8", "surrogateescape"), set_password),
+        Parameter("acl-pubsub-default", lambda: "allchannels" if users.all_channels else "resetchannels", set_channels),
+        _number("acllog-max-len", users.denials, "capacity"),
+    ]
+
+
+def _packing(packing: Packing) -> list[Parameter]:
+    """Return the bounds up to which Redis packs values, under their older names, too."""
+    return [
+        _number(name, packing, field, -5 if field == "list_max_listpack_size" else 0)
+        for field in packing.__struct_fields__
+        for name in dict.fromkeys((field.replace("_", "-"), field.replace("_", "-").replace("listpack", "ziplist")))
+    ]

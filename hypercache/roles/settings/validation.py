@@ -1,0 +1,142 @@
+"""What keeps a role from starting as it is set up, all at once.
+
+``twistd`` asks before it makes a role of its parts, ``hypercache config validate`` just asks. Each check is what the part itself
+does with its settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import combinations
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from hypercache.config import ClusterSettings, Reading, Settings, names_in
+from hypercache.config.choices import choose
+from hypercache.errors import ConfigurationError
+from hypercache.net.addresses import advertised_address, parse_address
+from hypercache.net.auth.providers import check_provider
+from hypercache.net.auth.users_file import UsersFile
+from hypercache.net.endpoints import are_one_place, endpoint_string, make_endpoint
+from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.tls.context import check_settings, make_contexts
+from hypercache.net.tracing import make_exporter
+from hypercache.persistence.identity import check_directory
+from hypercache.persistence.stores.saver import save_points
+from hypercache.plugin_loader import Plugins, complaint, load_plugins
+from hypercache.proxy.replica_choice import ReadPolicies
+from hypercache.raft_driver.settings import raft_options
+from hypercache.resp import built_in_commands
+from hypercache.resp.acl.catalogue import Catalogue
+from hypercache.roles.settings.exposure import check_exposure
+from hypercache.roles.wiring.client_port import stores_by_number
+from hypercache.roles.wiring.persistence import require_mode
+from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.storage_tier.backends.registry import backend_named
+from hypercache.store import built_in_policies, policy_named
+
+PORTS: Final = {"node": ("resp", "cluster", "admin"), "proxy": ("resp", "cluster", "admin"), "storage": ("cluster", "admin")}
+"""The roles, and the ports that each has."""
+
+_HIGHEST_PORT: Final = 65535
+
+
+def faults_of(reading: Reading, role: str, reactor: Any) -> list[str]:
+    """Return what is wrong with a role's settings, a line each, behind the place where it stands.
+
+    Plug-ins check their settings only when the role is made. The role is one of `PORTS`. ``reactor`` is passed on, and not run.
+    """
+    settings = reading.settings
+    # All are to be found, also where the node goes without those that fail.
+    plugins = load_plugins(replace(settings.plugins, strict=False))
+    later = [complaint(plugin) for plugin in plugins.failed] if settings.plugins.strict else []
+    for check in _checks(settings, role, plugins, reactor):
+        try:
+            check()
+        except ConfigurationError as error:
+            later.append(str(error))
+    # A setting that was not understood has its default here: what follows from that is no fault of its own.
+    later = [fault for fault in later if reading.misread.isdisjoint(names_in(fault))]
+    return [*reading.faults, *map(reading.placed, dict.fromkeys(later))]
+
+
+def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> Iterator[Callable[[], object]]:
+    """Yield what may raise a ConfigurationError."""
+    for section in PORTS[role]:
+        yield partial(make_endpoint, getattr(settings, section).listen, f"{section}.listen", reactor)
+        yield partial(check_exposure, settings, [section])
+        yield partial(_check_tls, settings, section)
+    if role != "storage":
+        yield partial(stores_by_number, settings.resp)
+    if role == "node" and settings.resp_cluster.listen.strip():
+        # Else it is where ``resp`` is.
+        yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)
+        yield partial(check_exposure, settings, [CLUSTER_CLIENTS])
+    sections = [*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" and settings.resp_cluster.listen.strip() else [])]
+    for section, other in combinations(sections, 2):
+        yield partial(_check_places, settings, section, other)
+    yield partial(_check_membership, settings, role)
+    yield partial(check_provider, settings, plugins.auth_providers.values())
+    yield partial(built_in_layers, settings, schema=plugins.schema, count_limited=lambda _: None)
+    yield partial(make_exporter, settings.tracing, reactor=reactor, node_id=0)
+    for address in settings.cluster.join:
+        yield partial(_check_join, address)
+    for section in ("node", "resp", CLUSTER_CLIENTS):
+        address = getattr(settings, section).advertise
+        if address:
+            yield partial(advertised_address, address, _HIGHEST_PORT, f"{section}.advertise")
+    if role == "node":
+        policies = {**built_in_policies(), **plugins.policies}
+        yield partial(policy_named, settings.memory.policy, policies, "memory.policy")
+        yield partial(save_points, settings.persistence.snapshot_after)
+        yield partial(require_mode, settings.persistence.mode, Path(settings.node.data_dir))
+        yield partial(raft_options, settings)
+        if settings.resp.users_file:
+            yield partial(_check_users, settings.resp.users_file, plugins)
+        if settings.loading.loader:
+            yield partial(choose, "loading.loader", settings.loading.loader, plugins.loaders)
+    elif role == "proxy":
+        yield partial(ReadPolicies, settings.proxy.read_from, settings.proxy.read_from_stores)
+    else:
+        yield partial(backend_named, settings, plugins.backends, reactor)
+
+
+def _check_places(settings: Settings, section: str, other: str) -> None:
+    """See that two ports are not to listen at one place."""
+    one, two = (getattr(settings, each).listen for each in (section, other))
+    place, second = endpoint_string(one, f"{section}.listen"), endpoint_string(two, f"{other}.listen")
+    if place is not None and second is not None and are_one_place(place, second):
+        raise ConfigurationError(f"{other}.listen = {two!r} is where {section}.listen is already; choose another port")
+
+
+def _check_tls(settings: Settings, section: str) -> None:
+    tls, name, dials = getattr(settings, f"{section}_tls"), f"{section}_tls", section == "cluster"
+    check_settings(tls, name, dials=dials)
+    if tls.certificate:
+        make_contexts(tls, name, dials=dials)
+
+
+def _check_membership(settings: Settings, role: str) -> None:
+    belongs = check_directory(Path(settings.node.data_dir), settings.node.id, settings.cluster.id)
+    if role == "proxy" and not settings.cluster.join:
+        raise ConfigurationError("a proxy has no keys of its own: name a node of the cluster, --join HOST:PORT")
+    if role == "storage" and not settings.cluster.join and not belongs:
+        raise ConfigurationError("only a cache node founds a cluster; give --join HOST:PORT of a member")
+
+
+def _check_users(path: str, plugins: Plugins) -> None:
+    UsersFile(path).read(Catalogue(built_in_commands().extended(plugins.commands)))
+
+
+def _check_join(address: str) -> None:
+    try:
+        parse_address(address)
+    except ConfigurationError as error:
+        try:
+            hint = f"; did you mean {advertised_address(address, int(ClusterSettings().listen), 'cluster.join')}?"
+        except ConfigurationError:
+            hint = ""
+        raise ConfigurationError(f"cluster.join: {error}{hint}") from None

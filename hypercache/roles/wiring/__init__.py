@@ -1,0 +1,1 @@
+"""Construction of the parts that roles are composed of."""

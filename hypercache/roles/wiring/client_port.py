@@ -1,0 +1,121 @@
+"""The port for Redis clients: what bounds them, and who they are, by the settings."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.logger import Logger
+
+from hypercache.errors import ConfigurationError
+from hypercache.limits import DRAIN_SECONDS
+from hypercache.net.auth.certificates import user_in
+from hypercache.net.resp_server.migrate_pool import TargetConnections
+from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.resp import ServerContext, built_in_commands
+from hypercache.resp.commands.server.debug import debug_command
+from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.incremental import Steps
+from hypercache.roles.process.tuning import report_failure, too_slow
+from hypercache.roles.settings.parameters import node_parameters
+from hypercache.roles.wiring.stats import ProcessFigures, cpu_figures, door_figures
+from hypercache.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.config import RespSettings
+    from hypercache.resp.table import Command
+    from hypercache.roles.base import Basis
+    from hypercache.store import EvictionPolicy, Keyspace
+
+_log = Logger()
+
+
+def make_door(basis: Basis) -> ClientFactory:
+    """Return the port for clients, which are the users that their certificates name where the settings say so."""
+    settings = basis.settings.resp
+    table = built_in_commands().extended([*debugging(settings), *basis.plugins.commands])
+    clients = ClientFactory(table, client_limits(settings), clock=basis.reactor)
+    if settings.certificate_user != "none":
+        clients.user_of = partial(user_in, by=settings.certificate_user)
+    return clients
+
+
+def make_server(
+    basis: Basis,
+    clients: ClientFactory,
+    keyspace: Keyspace,
+    process: ProcessFigures,
+    policies: Mapping[str, EvictionPolicy],
+    sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
+) -> ServerContext:
+    """Return what commands know of the process, with INFO's ``sections`` of the role."""
+    settings, reactor = basis.settings, basis.reactor
+    clients.server = server = ServerContext(
+        version=__version__,
+        run_id=secrets.token_hex(20),
+        started_ms=keyspace.now_ms,
+        password=settings.resp.password.encode(),
+        clients=clients,
+        keyspace=keyspace,
+        rng=basis.rng,
+        report_failure=report_failure,
+        tracer=basis.tracer,
+        sections={
+            "cpu": cpu_figures,
+            "server": process.server,
+            "memory": process.memory,
+            "clients": partial(door_figures, clients),
+            **sections,
+        },
+    )
+    server.observed.timer = time.perf_counter_ns
+    server.table = clients.table
+    server.waiting = Waiting(server, reactor)
+    server.targets = TargetConnections(reactor)
+    server.steps = Steps(reactor, time.perf_counter)
+    server.value_max_bytes = settings.resp.value_max
+    server.stores_by_number = stores_by_number(settings.resp)
+    server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)
+    return server
+
+
+async def let_replies_out(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
+    """Take no more commands, and cut the clients once they have their replies, or `DRAIN_SECONDS` are over; ``others`` as well."""
+    drained: Deferred[None] = Deferred()
+    clients.drain(lambda: drained.callback(None))
+    waits = [drained, *others]
+    for each in waits:
+        each.addTimeout(DRAIN_SECONDS, clock).addErrback(too_slow)
+    await DeferredList(waits)
+    for client in clients:
+        client.kill()
+
+
+def debugging(settings: RespSettings) -> list[Command]:
+    """Return DEBUG, where the settings allow it."""
+    if settings.debug_command == "no":
+        return []
+    return [debug_command(settings.debug_command, time.sleep, lambda text: _log.info("DEBUG LOG: {text}", text=text))]
+
+
+def stores_by_number(settings: RespSettings) -> dict[int, str]:
+    """Return the named stores that SELECT finds by a number. Raises ConfigurationError for an entry other than ``number=store``."""
+    found = {}
+    for each in settings.stores:
+        number, _, name = (part.strip() for part in each.partition("="))
+        if not (number.isdecimal() and 0 < int(number) < settings.databases and name):
+            last = settings.databases - 1
+            raise ConfigurationError(f'resp.stores: {each!r} is not of the form "number=store", with a number from 1 to {last}')
+        found[int(number)] = name
+    return found
+
+
+def client_limits(settings: RespSettings) -> ClientLimits:
+    """Return what bounds a client, of the settings of the port for clients."""
+    return msgspec.convert(settings, ClientLimits, from_attributes=True)

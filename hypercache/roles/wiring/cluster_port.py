@@ -1,0 +1,282 @@
+"""The cluster port of a node: what its links are made of, who it links with, and what it does with their messages."""
+
+from __future__ import annotations
+
+import platform
+from typing import TYPE_CHECKING, Any
+
+from msgspec import convert
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from hypercache.cluster.dialer import Dialer
+from hypercache.cluster.handlers import membership_handlers
+from hypercache.cluster.heartbeats import Heartbeats
+from hypercache.cluster.members import CAPABILITIES, NodeFacts
+from hypercache.cluster.membership import Membership
+from hypercache.limits import CREDENTIALS_CHECK_SECONDS
+from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
+from hypercache.net.auth.providers import provider_named
+from hypercache.net.heartbeat_handler import HeartbeatHandler
+from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.metrics import MessageMetrics
+from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudget
+from hypercache.net.peers.handler_registry import Router
+from hypercache.net.peers.retry import Retrying
+from hypercache.net.peers.write_queue import BatchLimits
+from hypercache.net.schema_handler import SchemaHandler
+from hypercache.net.services import Services
+from hypercache.net.tls.port import port_tls
+from hypercache.plugin_loader import Plugins, plugin_handlers
+from hypercache.wire import Capability, Message, NodeType
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable
+
+    from hypercache.changes.apply import Applier
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.config import ClusterSettings, Settings
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.tracing import Tracer
+    from hypercache.persistence.identity import Identity
+    from hypercache.replication.service import Replication
+    from hypercache.store import Keyspace
+
+
+def link_settings(settings: ClusterSettings) -> LinkSettings:
+    """Return what bounds a link, of the settings of the cluster port."""
+    batch = BatchLimits(settings.batch_frames, settings.batch_bytes, settings.batch_delay)
+    return replace(convert(settings, LinkSettings, from_attributes=True), batch=batch)
+
+
+class Peering:
+    """A node among others.
+
+    ``control`` is None for a node among base peers, which agree on nothing. ``endpoint_for`` returns the endpoint of a host and
+    port; None is for TCP. Raises ConfigurationError for unusable keys, certificates or costs.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        identity: Identity,
+        name: str,
+        plugins: Plugins,
+        *,
+        keyspace: Keyspace,
+        replication: Replication,
+        applier: Applier,
+        reactor: Any,
+        rng: random.Random,
+        wall: Callable[[], float],
+        tracer: Tracer,
+        control: ControlPlane | None = None,
+        node_type: int = NodeType.CACHE,
+        capabilities: int = 0,  # what its role can do besides what every node can
+        endpoint_for: Callable[[str, int], Any] | None = None,
+    ) -> None:
+        self._settings = settings
+        self._identity = identity
+        self._name = name
+        self._plugins = plugins
+        self._keyspace = keyspace
+        self._replication = replication
+        self._replicator = replication.replicator
+        self._applier = applier
+        self._reactor = reactor
+        self._rng = rng
+        self._wall = wall
+        self._control = control
+        self._node_type = node_type
+        # Who hears of links.
+        self._watchers: list[Any] = [self._replicator]
+        self._role_capabilities = capabilities
+        self._endpoint_for = endpoint_for
+        self.metrics = MessageMetrics(plugins.schema)
+        self._router = Router(plugins.schema)
+        self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
+        self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
+        built_in = built_in_layers(settings, schema=plugins.schema, count_limited=self._count_limited)
+        # What all links share; the cluster port's factory, but for TLS.
+        self.peers = PeerFactory(
+            self._router,
+            self.metrics,
+            link_settings(settings.cluster),
+            clock=reactor,
+            wall=wall,
+            budget=ReceiveBudget(settings.cluster.receive_budget),
+            layers=[*built_in, *plugins.layers],
+        )
+        # Until there are terms nobody could be told from a member.
+        self.peers.accepting = False
+        self.peers.after_read = replication.changes.look
+        self.peers.tracer = self._tracer = tracer
+        self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # what listens on the cluster port
+        # Called with the id of a member and its time in Unix milliseconds, whenever it tells that; set before `join`.
+        self.clock_heard: Callable[[int, int], None] = lambda *_: None
+        self.membership: Membership | None = None  # who is a member; None until `join`
+        self._heartbeats: Heartbeats | None = None
+
+    def watch_links(self, watcher: Any) -> None:
+        """Have somebody told of links to members, by ``link_up``, ``link_down`` and ``link_moved``; before `join`."""
+        self._watchers.append(watcher)
+
+    def handle_with(self, handler: Any) -> None:
+        """Have messages of one more type handled; before `join`."""
+        self._router.add(handler)
+
+    def join(self, host: Any, client_address: str, cluster_client_address: str = "") -> None:
+        """Become a member, or found a cluster.
+
+        ``host`` is the address that the cluster port listens on, None if it is off. ``client_address`` is where clients reach the
+        node, and ``cluster_client_address`` where those of Redis Cluster do, empty for the same. Raises ConfigurationError for a
+        bad address, and PluginError if a plug-in that must makes no handlers.
+        """
+        settings = self._settings
+        cluster = settings.cluster
+        dialer = Dialer(
+            self.peers,
+            self._reactor,
+            self._rng,
+            first_seconds=cluster.reconnect_first,
+            max_seconds=cluster.reconnect_max,
+            connect_timeout=cluster.connect_timeout,
+            endpoint_for=self._endpoint_for,
+            secure=None if self._tls is None else self._tls.client,
+        )
+        facts = NodeFacts(
+            name=self._name,
+            client_address=client_address,
+            cluster_address=self._advertised(host),
+            max_frame=cluster.max_frame,
+            schema_hash=self._plugins.schema.hash(),
+            capabilities=self._capabilities(),
+            node_type=self._node_type,
+            cluster_client_address=cluster_client_address,
+        )
+        membership = Membership(
+            self._identity,
+            facts,
+            cluster.join,
+            dialer=dialer,
+            clock=self._reactor,
+            rng=self._rng,
+            wall=self._wall,
+            provider=self._provider,
+            failure_delay=settings.security.failure_delay,
+            max_nodes=cluster.max_nodes,
+        )
+        membership.expects_members = self._replicator.activate
+        membership.link_up = self._link_up
+        membership.link_down = self._link_down
+        membership.link_moved = self._link_moved
+        self.peers.terms = self.membership = membership
+        for handler in (
+            *membership_handlers(membership),
+            HeartbeatHandler(self.clock_heard),
+            *self._replication.handlers(self._applier),
+            SchemaHandler(self._plugins.schema),
+            *(self._control.handlers() if self._control is not None else ()),
+            *plugin_handlers(self._plugins, self._services(membership)),
+        ):
+            self._router.add(handler)
+        self._heartbeats = Heartbeats(
+            membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
+        )
+        if self._tls is not None:
+            self._tls.start()
+        if self._control is not None:
+            self._control.attach(membership)
+            self.peers.before_answers = self._control.turn
+        self.peers.accepting = True
+        membership.start()
+        self._heartbeats.start()
+        self._replication.start()
+
+    def links(self) -> list[PeerLink]:
+        """Return the links to the members that can be reached."""
+        return self.membership.links() if self.membership is not None else []
+
+    def link_to(self, node_id: int) -> PeerLink | None:
+        """Return the link to a member, None while it cannot be reached."""
+        return self.membership.link_to(node_id) if self.membership is not None else None
+
+    def reread(self) -> None:
+        """Take certificates and keys anew, where they have changed."""
+        if self._tls is not None:
+            self._tls.reread()
+        # Whoever asks for a key has the file looked at, once a second at most.
+        self._reactor.callLater(CREDENTIALS_CHECK_SECONDS, self._provider.key_id)
+
+    def leave(self) -> Deferred[Any]:
+        """Say goodbye to everybody; fires when the last link is gone."""
+        self._replication.stop()
+        if self._heartbeats is not None:
+            self._heartbeats.stop()
+        if self._tls is not None:
+            self._tls.stop()
+        if self.membership is None:
+            done: Deferred[Any] = Deferred()
+            done.callback(None)
+            return done
+        return self.membership.stop()
+
+    def _link_moved(self, old: PeerLink, new: PeerLink) -> None:
+        for watcher in self._watchers:
+            watcher.link_moved(old, new)
+
+    def _link_up(self, link: PeerLink) -> None:
+        for watcher in self._watchers:
+            watcher.link_up(link)
+        if self._control is not None:
+            self._control.link_up(link)
+
+    def _link_down(self, link: PeerLink) -> None:
+        for watcher in self._watchers:
+            watcher.link_down(link)
+        if self._control is not None:
+            self._control.link_down(link)
+
+    def _services(self, membership: Membership) -> Services:
+        links: Callable[[], list[PeerLink]] = membership.links
+        cluster = self._settings.cluster
+        retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
+
+        def request(node_id: int, message: Message) -> Deferred[Any]:
+            return ensureDeferred(retrying.request(message, lambda: membership.link_to(node_id)))
+
+        return Services(
+            settings=self._settings,
+            node_id=self._identity.node_id,
+            keyspace=self._keyspace,
+            metrics=self.metrics,
+            clock=self._reactor,
+            wall=self._wall,
+            links=links,
+            request=request,
+            tracer=self._tracer,
+        )
+
+    def _capabilities(self) -> int:
+        capabilities = CAPABILITIES
+        if not self._settings.security.signing:
+            capabilities &= ~Capability.SIGNING
+        if self._settings.compression.codec != "off":
+            capabilities |= Capability.COMPRESSION
+        if self._tls is not None:
+            capabilities |= Capability.TLS
+        return int(capabilities) | self._role_capabilities | self._plugins.capabilities
+
+    def _advertised(self, host: Any) -> str:
+        """Return where other nodes reach this one; empty where they cannot."""
+        if self._settings.node.advertise:
+            return advertised_address(self._settings.node.advertise, getattr(host, "port", 0), "node.advertise")
+        if not hasattr(host, "port"):
+            return ""
+        if host.host in ANYWHERE:
+            return format_address(platform.node(), host.port)
+        return format_address(host.host, host.port)
+
+    def _count_limited(self, count: int) -> None:
+        self.metrics.rate_limited += count

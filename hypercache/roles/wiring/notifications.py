@@ -1,0 +1,25 @@
+"""What a door's clients hear of other nodes, wired: messages of channels, and changes of keys that they track."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster.pubsub import Publishing
+from hypercache.cluster.tracking import TrackedElsewhere
+
+if TYPE_CHECKING:
+    from hypercache.resp import ServerContext
+    from hypercache.roles.wiring.cluster_port import Peering
+
+
+def tell_clients(server: ServerContext, peering: Peering, clock: Any) -> tuple[Publishing, TrackedElsewhere]:
+    """Have the clients of a door told what happens at other nodes; return what tells them."""
+    publishing = Publishing(server.channels, clock)
+    server.trackers.clock = server.channels.clock = clock
+    tracked = TrackedElsewhere(server.trackers)
+    publishing.heard = tracked.heard
+    peering.watch_links(publishing)
+    peering.watch_links(tracked)
+    for handler in publishing.handlers():
+        peering.handle_with(handler)
+    return publishing, tracked

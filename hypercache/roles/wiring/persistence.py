@@ -1,0 +1,408 @@
+"""What a node keeps of its own stores over a restart, wired (docs/durability.md)."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.logger import Logger
+
+from hypercache.changes.stamps import ORIGIN_BITS
+from hypercache.errors import ConfigurationError, StorageError
+from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
+from hypercache.net.reactor.periodic import Duty
+from hypercache.persistence.directory_probe import STORES_DIRECTORY, holds_stores
+from hypercache.persistence.disk import DirectoryDisk, Disk
+from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
+from hypercache.persistence.manifest import Manifest
+from hypercache.persistence.stores.fsync_guard import FullDisk, LogGuard
+from hypercache.persistence.stores.log import StoreLog
+from hypercache.persistence.stores.recovery import StoreRecovery
+from hypercache.persistence.stores.saver import Saver, save_points
+from hypercache.persistence.stores.segments import ALWAYS, FSYNC, StoreSegments
+from hypercache.persistence.stores.synced_epochs import StoreLevels
+from hypercache.raft_stores.command_replay import Replayer
+from hypercache.raft_stores.stores import RefusingLog
+from hypercache.roles.process.tuning import report_failure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.config import PersistenceSettings
+    from hypercache.persistence.identity import Identity
+    from hypercache.store import Keyspace, Store
+
+_log = Logger()
+_MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
+LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
+_PROGRESS_SECONDS: Final = 5.0
+_KEPT: Final = ("snapshot", "log")
+_Result = TypeVar("_Result")
+
+
+def _journals(reactor: Any) -> tuple[JournalThread | KernelJournal, JournalThread]:
+    return make_journal(reactor), JournalThread(reactor, "stores")
+
+
+def require_mode(mode: str, data_dir: Path) -> None:
+    """Raise ConfigurationError if the node has kept stores that this mode does not read: they would come back outdated."""
+    if mode in _KEPT:
+        return
+    try:
+        if not holds_stores(data_dir):
+            return
+    except OSError as error:
+        raise ConfigurationError(f"{data_dir / STORES_DIRECTORY} cannot be read: {error.strerror}") from None
+    raise ConfigurationError(
+        f"{data_dir / STORES_DIRECTORY} holds the keys that this node has kept, and with persistence.mode = {mode} it would start "
+        "without them: give --set persistence.mode=log (or snapshot), or move that directory away"
+    )
+
+
+class LocalPersistence:
+    """Reads a node's stores back, then keeps what changes (`hypercache.resp.commands.server.save.Saving`).
+
+    ``failed`` is called when the disk has failed and the process must end at once. ``wall`` returns Unix seconds, ``timer``
+    monotonic ones. ``make_disk`` opens a directory: the data directory, and that of the stores. ``make_journals`` returns the
+    journals that write the log and the snapshots. Raises ConfigurationError for a malformed setting, and StorageError if saved data
+    cannot be read.
+    """
+
+    def __init__(
+        self,
+        settings: PersistenceSettings,
+        identity: Identity,
+        keyspace: Keyspace,
+        changes: Changes,
+        *,
+        data_dir: Path,
+        reactor: Any,
+        failed: Callable[[BaseException], None],
+        stop: Callable[[], None],
+        wall: Callable[[], float] = time.time,
+        timer: Callable[[], float] = time.perf_counter,
+        make_disk: Callable[[Path], Disk] = DirectoryDisk,
+        make_journals: Callable[[Any], tuple[JournalThread | KernelJournal, JournalThread]] = _journals,
+    ) -> None:
+        self._settings = settings
+        self._identity = identity
+        self._keyspace = keyspace
+        self._changes = changes
+        self._directory = data_dir / STORES_DIRECTORY
+        self._reactor = reactor
+        self._failed = failed
+        self._stop = stop
+        self._wall = wall
+        self._timer = timer
+        self._make_disk = make_disk
+        self._make_journals = make_journals
+        self._points = save_points(settings.snapshot_after)
+        self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage``, which is not for this
+        self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, current=identity.manifests_count))
+        self.loading = self.mode in _KEPT  # whether the stores are still being read
+        # Whether it is sure that all is here that this node has ever acknowledged (consistency.md, rule 3); known when the stores
+        # are read.
+        self.complete = False
+        self.stamp = 0  # the latest stamp that was found: what was kept is as old as that
+        self.levels = StoreLevels()  # the synced epochs of stores of level `quorum`
+        self._recovery: StoreRecovery | None = None
+        self._log: StoreLog | None = None
+        self._segments: StoreSegments | None = None
+        self._saver: Saver | None = None
+        self._journals: tuple[JournalThread | KernelJournal, ...] = ()
+        self._check = Duty(self._save_if_due, reactor)
+        self._started_ms = int(wall() * 1000)
+        self._load_began = self._load_told = 0.0
+        self._load_seconds = 0.0
+        self._save_at_stop: bool | None = None
+        self._steps: Iterator[None] = iter(())
+
+    # Start
+
+    def start(self) -> Deferred[None]:
+        """Read what is kept; clients are answered `LOADING` meanwhile.
+
+        The Deferred fires when the stores are complete and changes are kept. It fails with StorageError if the data is damaged, and
+        with ConfigurationError if it is another node's.
+        """
+        if self.mode not in _KEPT:
+            # There is nothing (`require_mode`); what was there was taken away on purpose.
+            return maybeDeferred(_as_storage_error, self._manifest.forget)
+        loaded: Deferred[None] = Deferred()
+        self._load_began = self._load_told = self._timer()
+        self._keyspace.begin_filling(RefusingLog(LOADING))
+
+        def begin() -> None:
+            disk = self._make_disk(self._directory)
+            identity, replay = self._identity, Replayer(report_failure).replay
+            self._recovery = StoreRecovery(disk, identity.node_id, identity.boot, self._keyspace, replay, self._manifest)
+            self._steps = self._recovery.steps()
+            self._load(disk, loaded)
+
+        maybeDeferred(_as_storage_error, begin).addErrback(loaded.errback)
+        return loaded
+
+    def _load(self, disk: Disk, loaded: Deferred[None]) -> None:
+        """Read on for a while."""
+        try:
+            if _as_storage_error(self._read_on):
+                self._reactor.callLater(0, self._load, disk, loaded)
+                return
+            _as_storage_error(lambda: self._keep(disk))
+        except Exception:  # noqa: BLE001 - it is for who started this
+            loaded.errback()
+        else:
+            loaded.callback(None)
+
+    def _read_on(self) -> bool:
+        """Read for a while; False at the end."""
+        end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
+        for _ in self._steps:
+            now = self._timer()
+            if now >= self._load_told + _PROGRESS_SECONDS:
+                self._load_told = now
+                recovery = self._recovery
+                assert recovery is not None, "it is being read"
+                _log.info(
+                    "reading the stores: {percent:.0f} %, {records} records",
+                    percent=100 * recovery.bytes_read / max(1, recovery.bytes_total),
+                    records=recovery.records,
+                )
+            if now >= end:
+                return True
+        return False
+
+    def _keep(self, disk: Disk) -> None:
+        """Go on from what was read: write what changes from now on."""
+        recovery, settings, keyspace = self._recovery, self._settings, self._keyspace
+        assert recovery is not None, "it is read first"
+        recovery.put_right()
+        node_id, boot = self._identity.node_id, self._identity.boot
+        self.stamp, self.complete = recovery.stamp, recovery.complete
+        for store in keyspace.kept():
+            store.observe(recovery.stamp)
+        journal, own_journal = self._journals = self._make_journals(self._reactor)
+        if self.mode == "log":
+            fsync = FSYNC[settings.fsync]
+            self._segments = StoreSegments(
+                disk,
+                node_id,
+                boot,
+                fsync=fsync,
+                segment_bytes=settings.segment,
+                found=recovery.segments,
+                next_number=recovery.next_number,
+                manifest=self._manifest,
+            )
+            self._segments.begin(self._clock_hlc())
+            self._log = StoreLog(
+                self._segments,
+                journal,
+                self._changes,
+                stores=keyspace.kept,
+                levels=self.levels,
+                fsync=fsync,
+                clock=self._reactor,
+                now_hlc=self._clock_hlc,
+                failed=self._failed,
+            )
+            if fsync == ALWAYS:
+                keyspace.guard_stores(partial(self._guard, self._log, FullDisk(self._log, self._reactor)))
+        self.levels.begin(recovery.levels if recovery.complete else {}, self._log if self._must_wait else None)
+        self._saver = Saver(
+            disk,
+            node_id,
+            boot,
+            stores=keyspace.kept,
+            levels=self.levels,
+            journal=own_journal,
+            clock=self._reactor,
+            wall=self._wall,
+            timer=self._timer,
+            now_hlc=self._clock_hlc,
+            number=recovery.next_number,
+            log=self._log,
+            segments=self._segments,
+            manifest=self._manifest,
+        )
+        self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
+        keyspace.end_filling()
+        # Not before: what was read is no change.
+        if self._log is not None:
+            self._changes.add(self._log)
+        self._changes.add(self._saver)
+        self.loading = False
+        self._load_seconds = self._timer() - self._load_began
+        self._check.start(PERSIST_CHECK_SECONDS, now=False)
+        self._tell_loaded(recovery)
+
+    def _guard(self, log: StoreLog, full: FullDisk, store: Store) -> LogGuard:
+        """Have a store's writes wait for the disk, and refused while that is full."""
+        store.pressure = full
+        return LogGuard(log, self._keyspace.kept, store)
+
+    def _tell_loaded(self, recovery: StoreRecovery) -> None:
+        _log.info(
+            "the stores are read: {records} records of {bytes} bytes in {seconds:.1f} seconds{cut}{orphans}{homeless}",
+            records=recovery.records,
+            bytes=recovery.bytes_total,
+            seconds=self._load_seconds,
+            cut=f"; {recovery.cut_bytes} bytes at the end were never whole" if recovery.cut_bytes else "",
+            orphans=f"; {recovery.orphans} changes were of records that were not there" if recovery.orphans else "",
+            homeless=f"; {recovery.homeless} records are of too many stores, and lost" if recovery.homeless else "",
+        )
+
+    # Stop
+
+    def stop(self) -> Deferred[None]:
+        """Write what is left, and let go of the files; nothing may change any more."""
+        stopped: Deferred[None] = Deferred()
+        self._check.stop()
+        saver, wanted = self._saver, self._save_at_stop
+        if saver is None:
+            self._steps = iter(())
+            stopped.callback(None)
+            return stopped
+        self._changes.drain()
+        if wanted is None:
+            wanted = self.mode == "snapshot" and bool(self._points) and saver.changes > 0
+        if wanted:
+            saver.hurry()
+            saver.save(lambda _: self._end(stopped), hurried=True)
+        else:
+            self._end(stopped)
+        return stopped
+
+    def _end(self, stopped: Deferred[None]) -> None:
+        def ended() -> None:
+            # Not from within a journal's own call.
+            self._reactor.callLater(0, self._let_go, stopped)
+
+        if self._log is not None:
+            self._log.stop(ended)
+        else:
+            ended()
+
+    def _let_go(self, stopped: Deferred[None]) -> None:
+        for journal in self._journals:
+            journal.stop()
+        stopped.callback(None)
+
+    # `hypercache.resp.commands.server.save.Saving`
+
+    @property
+    def saving(self) -> bool:
+        """Whether a snapshot is being made."""
+        return self._saver is not None and self._saver.running
+
+    @property
+    def fault(self) -> str:
+        """Why no snapshot can be begun now: the log must begin another file first, and the disk is full."""
+        return self._log.fault if self._log is not None and self._log.full else ""
+
+    @property
+    def last_save_ms(self) -> int:
+        """When the last snapshot was begun, or else the node was started, Unix milliseconds."""
+        return (self._saver.saved_ms if self._saver is not None else 0) or self._started_ms
+
+    def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
+        """Make a snapshot; while one is being made, another one after it."""
+        self._changes.drain()
+        assert self._saver is not None, "the stores are read first"
+        self._saver.save(told, hurried=hurried)
+
+    def shutdown(self, save: bool | None) -> None:
+        """Stop the node."""
+        self._save_at_stop = save
+        self._reactor.callLater(0, self._stop)
+
+    def figures(self) -> Mapping[str, str | int | float]:
+        """Return INFO's section on persistence."""
+        saver, log, segments = self._saver, self._log, self._segments
+        figures: dict[str, str | int | float] = {
+            "loading": int(self.loading),
+            "async_loading": 0,
+            "hypercache_persistence_mode": self.mode,
+            "hypercache_persistence_complete": int(self.complete),
+            "hypercache_stores_aside": len(self._keyspace.aside),
+        }
+        if self.loading:
+            return figures | self._load_figures()
+        untold = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
+        figures |= {
+            "rdb_changes_since_last_save": saver.changes + untold if saver else 0,
+            "rdb_bgsave_in_progress": int(self.saving),
+            "rdb_last_save_time": self.last_save_ms // 1000,
+            "rdb_last_bgsave_status": "err" if saver and saver.last_error is not None else "ok",
+            "rdb_last_bgsave_time_sec": int(saver.last_seconds) if saver else -1,
+            "rdb_current_bgsave_time_sec": int(saver.seconds_running) if saver else -1,
+            "rdb_saves": saver.saves if saver else 0,
+            "rdb_last_load_keys_loaded": self._recovery.records if self._recovery else 0,
+            "aof_enabled": int(log is not None),
+            "aof_rewrite_in_progress": int(log is not None and self.saving),
+            "aof_rewrite_scheduled": int(saver is not None and saver.scheduled),
+            "aof_last_write_status": "err" if log is not None and log.fault else "ok",
+            "hypercache_log_fault": log.fault if log is not None else "",
+        }
+        if saver is not None and log is not None and segments is not None:
+            figures |= {
+                "aof_last_bgrewrite_status": figures["rdb_last_bgsave_status"],
+                "aof_last_rewrite_time_sec": figures["rdb_last_bgsave_time_sec"],
+                "aof_current_rewrite_time_sec": figures["rdb_current_bgsave_time_sec"],
+                "aof_rewrites": saver.saves,
+                "aof_current_size": segments.size + saver.size,
+                "aof_base_size": saver.size,
+                "aof_pending_bio_fsync": int(log.is_syncing),
+                "aof_delayed_fsync": log.delayed,
+                "hypercache_log_segments": segments.count,
+                "hypercache_log_batches": log.batches,
+                "hypercache_log_pending_keys": log.pending_keys,
+            }
+        return figures
+
+    def _load_figures(self) -> dict[str, str | int | float]:
+        recovery = self._recovery
+        done, total = (recovery.bytes_read, recovery.bytes_total) if recovery is not None else (0, 0)
+        elapsed = self._timer() - self._load_began
+        return {
+            "loading_start_time": self._started_ms // 1000,
+            "loading_total_bytes": total,
+            "loading_loaded_bytes": done,
+            "loading_loaded_perc": f"{100 * done / max(1, total):.2f}",
+            "loading_eta_seconds": int(elapsed * (total - done) / done) if done else 1,
+        }
+
+    # Inside
+
+    @property
+    def _must_wait(self) -> bool:
+        """Whether nothing is acknowledged before the disk has it."""
+        return self.mode == "log" and FSYNC[self._settings.fsync] == ALWAYS
+
+    def _clock_hlc(self) -> int:
+        return max(store.stamp for store in self._keyspace.kept()) >> ORIGIN_BITS
+
+    def _save_if_due(self) -> None:
+        saver, settings = self._saver, self._settings
+        assert saver is not None, "it is checked only then"
+        if self._changes.halfway():
+            return
+        self._changes.drain()
+        if self.mode == "snapshot":
+            due = saver.is_due(self._points, self._started_ms)
+        else:
+            due = saver.has_outgrown(settings.rewrite_after, settings.rewrite_growth)
+        if due:
+            saver.save()
+
+
+def _as_storage_error(work: Callable[[], _Result]) -> _Result:
+    """Do work on the disk. Raises StorageError where the disk failed."""
+    try:
+        return work()
+    except OSError as error:
+        raise StorageError(f"what is kept of the stores cannot be used: {error}") from error

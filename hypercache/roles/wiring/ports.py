@@ -1,0 +1,175 @@
+"""The ports of a process: where they listen, what they are wrapped in, where they are reached."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.logger import Logger
+
+from hypercache.errors import ConfigurationError
+from hypercache.limits import CLUSTER_CLIENTS_PORT_STEP
+from hypercache.net.addresses import advertised_address, format_address, names_port
+from hypercache.net.endpoints import endpoint_string, make_endpoint, port_asked
+from hypercache.net.tls.plaintext_port import PlainPort
+from hypercache.net.tls.port import port_tls
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from twisted.internet.defer import Deferred
+
+    from hypercache.config import Settings
+
+
+_log = Logger()
+
+CLUSTER_CLIENTS: Final = "resp_cluster"
+"""The section of the port for clients of Redis Cluster. It has the TLS of ``resp``, and listens beside it without a setting."""
+
+
+class Ports:
+    """The ports of one role.
+
+    The settings have a section with ``listen`` for each. ``cluster`` has its own TLS. Raises ConfigurationError for a bad endpoint
+    or unusable certificates.
+    """
+
+    def __init__(self, settings: Settings, sections: Iterable[str], reactor: Any) -> None:
+        self._settings = settings
+        self._reactor = reactor
+        # As the operator wrote it.
+        self._listens = {section: getattr(settings, section).listen for section in sections}
+        self._endpoints = {
+            section: make_endpoint(listen, f"{section}.listen", reactor)
+            for section, listen in self._listens.items()
+            if section != CLUSTER_CLIENTS or listen.strip()
+        }
+        self._tls = {
+            section: port_tls(getattr(settings, f"{_secured_as(section)}_tls"), f"{_secured_as(section)}_tls", clock=reactor)
+            for section in self._listens
+            if section != "cluster"
+        }
+        self._open: dict[str, Any] = {}
+
+    async def listen(self, section: str, factory: Any) -> None:
+        """Open a port, unless it is off. Raises ConfigurationError where it cannot be opened."""
+        endpoint = self._endpoints[section]
+        if endpoint is None:
+            return
+        tls = self._tls.get(section)
+        if tls is not None:
+            tls.start()
+            factory = tls.server(factory)
+        elif section in self._tls:
+            factory = PlainPort(factory, _secured_as(section), self._reactor)
+        try:
+            self._open[section] = await endpoint.listen(factory)
+        except Exception as error:
+            raise ConfigurationError(f"{section}.listen: cannot listen on {self._listens[section]}: {error}") from error
+
+    async def listen_for_cluster_clients(self, factory: Any) -> None:
+        """Open the port for clients of Redis Cluster, once the one for all clients is open. By default it is beside that one.
+
+        Raises ConfigurationError if the port that the settings name cannot be opened.
+        """
+        if CLUSTER_CLIENTS in self._endpoints:
+            await self.listen(CLUSTER_CLIENTS, factory)
+        elif self.port_of("resp"):
+            try:
+                self._listens[CLUSTER_CLIENTS] = beside = self._beside_resp()
+                self._endpoints[CLUSTER_CLIENTS] = make_endpoint(beside, f"{CLUSTER_CLIENTS}.listen", self._reactor)
+                await self.listen(CLUSTER_CLIENTS, factory)
+            except ConfigurationError as error:
+                await self.close(CLUSTER_CLIENTS)
+                _log.warn(
+                    "there is no port for clients of Redis Cluster ({reason}): they are told the one for all clients, where each "
+                    "node counts the keys of all. Set resp_cluster.listen to a free port, or to off",
+                    reason=error,
+                )
+
+    def _beside_resp(self) -> str:
+        """Return the port beside the one for clients, on the same host. Raises ConfigurationError if another section has it."""
+        asked = {section: port_asked(endpoint_string(listen, section) or "") for section, listen in self._listens.items() if listen}
+        port = self.port_of("resp") + CLUSTER_CLIENTS_PORT_STEP if asked["resp"] else 0
+        if port and port in asked.values():
+            raise ConfigurationError(f"port {port} is to be another one of this node")
+        return format_address(self.host_of("resp").host, port)
+
+    def reread(self) -> None:
+        """Take certificates anew, where they have changed."""
+        for tls in self._tls.values():
+            if tls is not None:
+                tls.reread()
+
+    async def close(self, *sections: str) -> None:
+        """Close ports that are open."""
+        for section in sections:
+            if section in self._open:
+                closing: Deferred[Any] | None = self._open.pop(section).stopListening()
+                if closing is not None:
+                    await closing
+            tls = self._tls.get(section)
+            if tls is not None:
+                tls.stop()
+
+    def host_of(self, section: str) -> Any:
+        """Return the address that a port listens on, None where it is off."""
+        port = self._open.get(section)
+        return port.getHost() if port is not None else None
+
+    def port_of(self, section: str) -> int:
+        """Return the number of a port, 0 where it is off or has none."""
+        return getattr(self.host_of(section), "port", 0)
+
+    def told_to_clients(self) -> tuple[str, str]:
+        """Return both of the following."""
+        return self.client_address(), self.cluster_client_address()
+
+    def client_address(self) -> str:
+        """Return where clients are told to connect; ``off`` where they cannot."""
+        setting = self._settings.resp.advertise
+        if setting and self.host_of("resp") is not None:
+            return advertised_address(setting, self.port_of("resp"), "resp.advertise")
+        return self.address_of("resp")
+
+    def cluster_client_address(self) -> str:
+        """Return where clients of Redis Cluster are told to connect; empty where that is the port for all clients."""
+        own, shared = self._settings.resp_cluster.advertise, self._settings.resp.advertise
+        port = self.port_of(CLUSTER_CLIENTS)
+        if not port or (not own and names_port(shared)):
+            # Of the outer ports one is known, and it leads to the other.
+            return ""
+        if own or shared:
+            return advertised_address(own or shared, port, f"{CLUSTER_CLIENTS if own else 'resp'}.advertise")
+        return self.address_of(CLUSTER_CLIENTS)
+
+    def hint(self) -> str:
+        """Return for the log where clients of Redis Cluster connect, and how to try the port for all from this machine."""
+        host = self.host_of("resp")
+        if host is None:
+            return ""
+        cluster = f"; for clients of Redis Cluster {self.address_of(CLUSTER_CLIENTS)}" if self.port_of(CLUSTER_CLIENTS) else ""
+        if hasattr(host, "port"):
+            # Where it listens on all IPv4 addresses, that is one of them, too.
+            place = ["-h", host.host] if host.host not in ("127.0.0.1", "0.0.0.0") else []  # noqa: S104 - compared, not bound
+            place += ["-p", str(host.port)]
+        else:
+            place = ["-s", os.fsdecode(host.name)]
+        tls = self._tls.get("resp")
+        secured = tls.client_options() if tls is not None else []
+        password = ["--askpass"] if self._settings.resp.password else []
+        return f"{cluster}; try: " + shlex.join(["redis-cli", *place, *secured, *password, "ping"])
+
+    def address_of(self, section: str) -> str:
+        """Return where a port listens, as text; ``off`` where it does not."""
+        host = self.host_of(section)
+        if host is None:
+            return "off"
+        return format_address(host.host, host.port) if hasattr(host, "port") else str(host)
+
+
+def _secured_as(section: str) -> str:
+    """Return the section whose TLS a port has."""
+    return "resp" if section == CLUSTER_CLIENTS else section

@@ -1,0 +1,269 @@
+"""How a node shares the keys with others, wired: who holds which slot, what they are told, and where commands run."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster.topology import ClusterTopology
+from hypercache.cluster_state.state import ControlState
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.net.peers.handlers import ToldHandler
+from hypercache.persistence.identity import REPLACED, Identity
+from hypercache.proxy.filtering.filtering import Filtering
+from hypercache.proxy.near_cache.invalidator import NearPusher
+from hypercache.replication.clock_skew import Clocks
+from hypercache.replication.quorum.handlers import quorum_handlers
+from hypercache.replication.quorum.lease_service import LeaseDesk, LeaseKeeper
+from hypercache.replication.quorum.manager import QuorumStores
+from hypercache.replication.ring_view import RingView
+from hypercache.replication.service import Replication
+from hypercache.replication.tracking import Tracked
+from hypercache.replication.wait import Written
+from hypercache.resp.commands.cluster.wait import Copies
+from hypercache.ring import NOBODY, View
+from hypercache.roles.wiring.notifications import tell_clients
+from hypercache.routing.command_handler import CommandHandler
+from hypercache.routing.router import Router
+from hypercache.slots import SLOTS
+from hypercache.wire.messages import Invalidate
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.config import Settings
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.tracing import Tracer
+    from hypercache.resp import ServerContext
+    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.storage_tier import StorageTier
+    from hypercache.store import Keyspace
+
+
+class Sharing:
+    """A node's share of the keys."""
+
+    router: Router  # has commands run where their keys are; once `serve` was called
+    _server: ServerContext
+
+    def __init__(
+        self,
+        settings: Settings,
+        identity: Identity,
+        keyspace: Keyspace,
+        *,
+        reactor: Any,
+        tracer: Tracer,
+        alone: bool,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self._settings = settings
+        self._identity = identity
+        self._alone = alone  # whether it may take all slots for its own until it hears of a ring: it is about to found a cluster
+        self._keyspace = keyspace
+        self._reactor = reactor
+        self._tracer = tracer
+        self._wall = wall
+        self.ring = RingView(identity.node_id, identity.boot)  # who acts for each slot
+        if alone:
+            self.ring.begin_alone()
+        self.replication = Replication(
+            keyspace,
+            identity.node_id,
+            settings.replication,
+            max_frame=settings.cluster.max_frame,
+            clock=reactor,
+            wall=wall,
+            ring=self.ring,
+            tracer=tracer,
+        )
+        self.handover = self.replication.handover  # the slots that it has yet to take over from who served them
+        # How far its clock is from those of others.
+        self.clocks = Clocks(
+            keyspace,
+            self.replication.changes,
+            wall=wall,
+            skew_max_ms=int(settings.replication.clock_skew_max * 1000),
+            steady=reactor.seconds,
+        )
+        self.quorum = QuorumStores(
+            identity.boot,
+            keyspace,
+            self.replication.changes,
+            self.ring,
+            link_to=lambda node_id: self._link_to(node_id),
+            clock=reactor,
+            lease=settings.replication.lease,
+            timeout=settings.cluster.forward_timeout,
+            outbox_max=settings.replication.outbox,
+        )
+        self._link_to: Callable[[int], PeerLink | None] = lambda _: None
+        self._state: Callable[[], ControlState] = ControlState
+
+    def serve(
+        self,
+        server: ServerContext,
+        peering: Peering,
+        control: ControlPlane,
+        reached_at: Callable[[], tuple[str, str]] | None = None,
+    ) -> None:
+        """Have commands run where their keys are, those of this node's clients and those that other nodes send.
+
+        ``reached_at`` returns where clients reach this node now, and where those of Redis Cluster do, as `Member` has them; None
+        where that is what the members agree on.
+        """
+        cluster = self._settings.cluster
+        self._state = lambda: control.state
+        self._server = server
+        peering.watch_links(self.clocks)
+        peering.clock_heard = self.clocks.heard
+        topology = ClusterTopology(self.ring, lambda: control.state, peering.links, reached_at)
+        self.router = router = Router(
+            self.ring,
+            replicas=self._settings.replication.replicas,
+            link_to=peering.link_to,
+            clock=self._reactor,
+            redirect=cluster.routing == "redirect",
+            client_address=topology.client_address,
+            timeout=cluster.forward_timeout,
+            tracer=self._tracer,
+            handover=self.handover,
+            quorum=self.quorum,
+        )
+        router.everywhere.is_crowded = self.replication.replicator.is_crowded
+        router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
+        server.router = router
+        server.topology = topology
+        replication = self.replication
+        written = Written(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
+        server.copies = Copies(server, written, self._reactor)
+        server.sections["quorum"] = self.quorum.figures
+        server.near = near = NearPusher(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
+        server.sections["near"] = near.figures
+        filtering = Filtering(self.ring, clock=self._reactor, keyspace=self._keyspace, changes=self.replication.changes)
+        server.sections["filters"] = filtering.figures
+        peering.watch_links(filtering)
+        peering.handle_with(filtering.handler())
+        publishing, elsewhere = tell_clients(server, peering, self._reactor)
+        peering.handle_with(ToldHandler(Invalidate, elsewhere.take))
+        tracked = Tracked(server.trackers, self.replication.changes)
+        peering.watch_links(tracked)
+        publishing.interested = tracked.interested
+        peering.handle_with(
+            CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=self.replication.changes.look)
+        )
+
+        def moved(old: View, new: View) -> None:
+            self._keyspace.alone = self._is_alone(new) and self._settings.persistence.mode != "storage"
+            self._keyspace.own_slots(router.owned)
+            router.see_ring()
+            if server.waiting is not None:
+                server.waiting.moved()
+
+        self.ring.changed += (moved, near.ring_changed, elsewhere.ring_changed)
+        self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
+        self._lease(peering, control)
+        self.replication.repair.heard_until = self._heard_until
+        self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
+        moved(self.ring.view, self.ring.view)
+        if self._identity.rival:
+            self._give_way()
+
+    def _heard_until(self) -> int | None:
+        """Return up to when every member has heard of what was deleted, Unix milliseconds; None where all are there.
+
+        Who is away for long loses its place in the ring, and comes back with all that its disk has. Until it has compared that with
+        the others none of the deletions that it has missed may be forgotten (consistency.md, rule 11).
+        """
+        now_ms = int(self._wall() * 1000)
+        compared_ms = int(max(TOMBSTONE_SETTLE_SECONDS, 3 * self._settings.replication.repair_interval) * 1000)
+        heard = None
+        for member in self._state().members.values():
+            if not member.may_vote:
+                continue
+            if member.lives and now_ms - member.changed_ms < compared_ms:
+                return 0
+            if not member.lives:
+                missed = member.changed_ms - int(CLOCK_SKEW_MAX_SECONDS * 1000)
+                heard = missed if heard is None else min(heard, missed)
+        return heard
+
+    def _is_alone(self, view: View) -> bool:
+        """Say whether no other node has a copy of anything: one that was moved out of the ring may have its copies yet."""
+        return not view.everyone() and not any(
+            member.may_vote for node_id, member in self._state().members.items() if node_id != view.own_id
+        )
+
+    def _lease(self, peering: Peering, control: ControlPlane) -> None:
+        """Have leases asked for, and granted where this node leads."""
+        seconds = self._settings.replication.lease
+        self._link_to = peering.link_to
+        desk = LeaseDesk(control, seconds=seconds, clock=self._reactor)
+        keeper = LeaseKeeper(self.quorum, self._identity.boot, control, desk, link_to=peering.link_to, seconds=seconds)
+        self.quorum.wants_lease = keeper.look
+        for handler in quorum_handlers(self.quorum, desk):
+            peering.handle_with(handler)
+
+    def back(self, tier: StorageTier) -> None:
+        """Have the storage tier hear which slots this node serves; once `serve` was called."""
+
+        def moved(old: View, new: View) -> None:
+            tier.queue.solo = self._is_alone(new)
+            tier.owned_changed()
+
+        self.ring.changed.append(moved)
+        self.handover.changed.append(tier.owned_changed)
+        self.replication.repair.stored_until = tier.stored_until
+        moved(self.ring.view, self.ring.view)
+
+    def suspects_changed(self, suspects: frozenset[int]) -> None:
+        """Route around whom this node suspects, where stores of level ``async`` go on in a cluster that was cut in two."""
+        if self._settings.cluster.on_partition == "serve":
+            self.ring.suspect(suspects)
+
+    def tend(self, *, led: bool, level: bool) -> None:
+        """Check often whether this node may serve. ``led``: it knows a leader. ``level``: the cluster knows that it is in sync."""
+        if self._identity.rival:
+            self._give_way()
+            return
+        if self._settings.cluster.on_partition == "refuse":
+            self.ring.refuse(refusing=not led)
+        self.clocks.correct(latest=level)
+        self._server.write_refusal = self.clocks.refusal()
+
+    def _give_way(self) -> None:
+        """Take no writes, and serve nothing at all where others do: another process runs as this node."""
+        self._server.write_refusal = self._identity.write_refusal
+        if not self._alone:
+            self.router.halted = f"CLUSTERDOWN {REPLACED}"
+            self.ring.refuse(refusing=True)
+
+    def plan_figures(self, plan: int) -> tuple[int, int, int, int] | None:
+        """Return how far this node is with what a plan gives it (`ControlPlane.plan_figures`)."""
+        done, total, records, size = self.replication.catching_up.progress()
+        # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
+        return done, total + self.quorum.unready(plan), records, size
+
+    def hindrance(self, *, led: bool) -> str:
+        """Return why clients are not served here now; empty if they are.
+
+        ``led`` says whether this node knows a leader. With one, slots without a living replica are no reason: they are missing at
+        every node alike.
+        """
+        if self._identity.rival:
+            return REPLACED
+        missing = self.ring.view.primaries.count(NOBODY)
+        if missing == SLOTS and not self.ring.view.version:
+            return "it has not joined the cluster yet"
+        if missing == SLOTS or (missing and not led):
+            return f"it answers CLUSTERDOWN: it knows of nobody who serves {missing} of the {SLOTS} slots"
+        return ""
+
+    def is_in_sync(self) -> bool:
+        """Say whether this start of the node holds all that the ring gives it."""
+        return self.replication.catching_up.is_in_sync and self.quorum.is_in_sync()
+
+    def slots_held(self) -> Mapping[int, int]:
+        """Return how many slots each node holds."""
+        return self.ring.slots_held()

@@ -1,0 +1,230 @@
+"""What a node tells of itself: INFO's sections, and the figures of /stats and /metrics."""
+
+from __future__ import annotations
+
+import os
+import platform
+import resource
+import sys
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster.raft_stats import group_figures
+from hypercache.limits import EXPIRY_TICK_SECONDS
+from hypercache.net.metrics import links_by_state
+from hypercache.net.reactor.idle import rest_of
+from hypercache.resp.commands.server.info import human
+from hypercache.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.persistence.identity import Identity
+    from hypercache.replication.service import Replication
+    from hypercache.resp import ServerContext
+    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.store import Keyspace
+
+
+class NodeFigures:
+    """The figures of one node."""
+
+    def __init__(
+        self,
+        name: str,
+        identity: Identity,
+        keyspace: Keyspace,
+        clients: ClientFactory,
+        replication: Replication,
+        peering: Peering,
+        control: ControlPlane,
+    ) -> None:
+        self._name = name
+        self._identity = identity
+        self._keyspace = keyspace
+        self._clients = clients
+        self._replication = replication
+        self._peering = peering
+        self._control = control
+        self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the figures of its stores of level quorum
+        self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns those of plug-ins that have held it up
+
+    def replication(self) -> Mapping[str, str | int | float]:
+        """Return INFO's section on replication."""
+        return {**member_figures(self._identity, self._peering), **self._replication.figures()}
+
+    def raft(self) -> Mapping[str, str | int | float]:
+        """Return INFO's section on the Raft group."""
+        figures = {f"raft_{name}": value for name, value in group_figures(self._control.consensus).items()}
+        return figures | {"raft_log_fault": self._control.log_fault}
+
+    def all(self) -> dict[str, Any]:
+        """Return everything but the figures by message type."""
+        return {
+            "node": {**identity_figures(self._name, self._identity), "resting": int(rest_of(self._clients.clock).is_on)},
+            "clients": client_figures(self._clients),
+            "commands": command_figures(self._clients.server),
+            "stores": {
+                store.name: {
+                    "keys": len(store),
+                    "bytes": store.used_bytes(),
+                    "hits": store.hits,
+                    "misses": store.misses,
+                    "expired": store.expired,
+                    "evicted": store.evicted,
+                    "conflicts": store.arbiter.conflicts if store.arbiter is not None else 0,
+                    "resolver_failures": store.arbiter.failures if store.arbiter is not None else 0,
+                    "tombstones": store.tombstones,
+                    "tombstones_lost": store.tombstones_lost,
+                }
+                for store in self._keyspace.all_stores()
+            },
+            "replication": dict(self.replication()),
+            "raft": group_figures(self._control.consensus),
+            "quorum": dict(self.quorum()),
+            "plugins": dict(self.plugins()),
+            "links": link_figures(self._peering),
+        }
+
+
+def identity_figures(name: str, identity: Identity) -> Mapping[str, Any]:
+    """Return who a process is."""
+    return {"name": name, "id": identity.node_id, "boot": identity.boot, "version": __version__}
+
+
+def client_figures(clients: ClientFactory) -> Mapping[str, int]:
+    """Return the figures of a door for clients."""
+    return {
+        "connected": len(clients),
+        "accepted": clients.accepted,
+        "rejected": clients.rejected,
+        "cut": clients.cut,
+        "received_bytes": clients.bytes_in,
+        "sent_bytes": clients.bytes_out,
+    }
+
+
+def command_figures(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
+    """Return how often each command was called, and how long it took; ``within`` counts by bounds in seconds."""
+    server.settle()
+    return {
+        entry.name: {
+            "calls": entry.calls,
+            "failures": entry.failures,
+            "rejections": entry.rejections,
+            "seconds": entry.durations.total_ns / 1e9,
+            "within": entry.durations.within(),
+        }
+        for entry in server.table.called()
+    }
+
+
+def link_figures(peering: Peering) -> Mapping[str, Any]:
+    """Return the figures of the links to other nodes."""
+    peers = peering.peers
+    return {"states": links_by_state(peers.links), "unfinished_bytes": peers.budget.held, **peering.metrics.link_stats()}
+
+
+def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | int | float]:
+    """Return what INFO's section on replication says of the members."""
+    members = peering.membership.members if peering.membership is not None else []
+    return {
+        "role": "master",
+        "connected_slaves": 0,
+        "master_failover_state": "no-failover",
+        "master_replid": f"{identity.cluster_id:040x}",
+        "master_replid2": "0" * 40,
+        # Nodes tell each other of keys, not of places in a stream.
+        "master_repl_offset": 0,
+        "second_repl_offset": -1,
+        "repl_backlog_active": 0,
+        "hypercache_node_id": identity.node_id,
+        "hypercache_cluster_id": identity.cluster_id,
+        "hypercache_members": len(members) + 1,
+        "hypercache_replaced": int(bool(identity.rival)),
+        "hypercache_linked_members": sum(member.link is not None for member in members),
+    }
+
+
+def door_figures(clients: ClientFactory) -> Mapping[str, str | int | float]:
+    """Return what INFO's section on clients says of their buffers, and of what they do."""
+    held = clients.buffers()
+    sessions = [client.session for client in clients.clients.values()]
+    return {
+        "client_recent_max_input_buffer": max((read for read, _ in held), default=0),
+        "client_recent_max_output_buffer": max((waiting for _, waiting in held), default=0),
+        "pubsub_clients": sum(bool(session.channels) for session in sessions),
+        "watching_clients": sum(bool(session.watched) for session in sessions),
+        "total_watched_keys": sum(len(session.watched) for session in sessions),
+    }
+
+
+class ProcessFigures:
+    """What INFO says of the process, and of its memory."""
+
+    def __init__(self, keyspace: Keyspace, clients: ClientFactory) -> None:
+        self._keyspace = keyspace
+        self._clients = clients
+        self._startup = 0
+
+    def begin(self) -> None:
+        """Take what the process has of memory as what it needs for itself."""
+        self._startup = max(0, resident_bytes() - self._keyspace.used_bytes())
+
+    def server(self) -> Mapping[str, str | int | float]:
+        """Return what the section on the server says of the process."""
+        system = platform.uname()
+        return {
+            "os": f"{system.system} {system.release} {system.machine}",
+            "arch_bits": 64 if sys.maxsize >> 32 else 32,
+            "process_id": os.getpid(),
+            "hz": round(1 / EXPIRY_TICK_SECONDS),
+            "configured_hz": round(1 / EXPIRY_TICK_SECONDS),
+            "executable": sys.executable,
+        }
+
+    def memory(self) -> Mapping[str, str | int | float]:
+        """Return what the section on memory says of the process; the ratio is what it has by what it needs."""
+        figures: dict[str, str | int | float] = {
+            "total_system_memory": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+            "mem_clients_normal": sum(read + waiting for read, waiting in self._clients.buffers()),
+        }
+        resident = resident_bytes()
+        if resident:
+            needed = self._startup + self._keyspace.used_bytes()
+            figures |= {
+                "used_memory_rss": resident,
+                "used_memory_rss_human": human(resident),
+                "used_memory_startup": self._startup,
+                "mem_fragmentation_ratio": f"{resident / max(1, needed):.2f}",
+                "mem_fragmentation_bytes": resident - needed,
+            }
+        return figures
+
+
+def resident_bytes() -> int:
+    """Return how much memory the process has; 0 where the system does not say."""
+    try:
+        # Without a buffer and a decoder, which take four times as long as the reading.
+        with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
+            return int(file.read(256).split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except (OSError, ValueError):
+        return 0
+
+
+def cpu_figures() -> Mapping[str, str | int | float]:
+    """Return INFO's section on the processor."""
+    own = resource.getrusage(resource.RUSAGE_SELF)
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    figures = {
+        "used_cpu_sys": f"{own.ru_stime:.6f}",
+        "used_cpu_user": f"{own.ru_utime:.6f}",
+        "used_cpu_sys_children": f"{children.ru_stime:.6f}",
+        "used_cpu_user_children": f"{children.ru_utime:.6f}",
+    }
+    if hasattr(resource, "RUSAGE_THREAD"):
+        main = resource.getrusage(resource.RUSAGE_THREAD)
+        figures["used_cpu_sys_main_thread"] = f"{main.ru_stime:.6f}"
+        figures["used_cpu_user_main_thread"] = f"{main.ru_utime:.6f}"
+    return figures

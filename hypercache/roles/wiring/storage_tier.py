@@ -1,0 +1,140 @@
+"""A node's side of the storage tier, wired: what goes there, what comes back from there (docs/storage.md)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_PATIENCE_SECONDS
+from hypercache.net.reactor.periodic import Duty
+from hypercache.storage_tier.client import Asking
+from hypercache.storage_tier.read_through import ReadThrough
+from hypercache.storage_tier.warm_up import WarmUp
+from hypercache.storage_tier.write_behind.backfill import Filling
+from hypercache.storage_tier.write_behind.queue import QueueFile
+from hypercache.storage_tier.write_behind.service import WriteBehind
+from hypercache.wire import NodeType
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from twisted.internet.defer import Deferred
+
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.config import Settings
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.store import Keyspace, Store
+
+QUEUE_DIRECTORY: Final = "queue"
+"""Where in the data directory the queue is."""
+
+
+class StorageTier:
+    """What a node does where ``persistence.mode`` is ``storage``: every store that it keeps by itself is in the storage tier."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        keyspace: Keyspace,
+        changes: Changes,
+        *,
+        state: Callable[[], ControlState],
+        link_to: Callable[[int], PeerLink | None],
+        reactor: Any,
+    ) -> None:
+        self._keyspace = keyspace
+        self._state = state
+        self._link_to = link_to
+        file = QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
+        # What the storage tier has not taken yet.
+        self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
+        timeout = settings.storage.timeout
+        asking, patient = Asking(timeout), Asking(max(timeout, STORAGE_PATIENCE_SECONDS))
+        self.reading = ReadThrough(self._links, self.queue, keyspace, asking, patient, clock=reactor)
+        rate = settings.replication.rebalance_rate
+        # Sees to it that every storage node has everything.
+        self.filling = Filling(
+            keyspace,
+            self.queue,
+            self.reading,
+            patient,
+            members=self._members,
+            link_to=link_to,
+            queue_max=settings.storage.queue,
+            rate=rate,
+            clock=reactor,
+        )
+        self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # fills slots of which nothing is here
+        self._started = False
+        self._watching = Duty(self._watch, reactor)
+
+    def start(self) -> None:
+        """Put back what the queue holds; before the ports are open. Raises BackendRefusedError where the queue cannot be opened."""
+        # Without tombstones, what is read through could bring back what was deleted meanwhile.
+        self._keyspace.alone = False
+        self.queue.start()
+        self._keyspace.guard_stores(self._adopt)
+        self._started = True
+        self.owned_changed()
+        self._watching.start(STORAGE_MEMBERS_SECONDS, now=True)
+
+    def stop(self) -> Deferred[None]:
+        """Write what is gathered to the queue, and close it; nothing may change any more."""
+        self.warm_up.stop()
+        self.filling.stop()
+        self._watching.stop()
+        return self.queue.stop()
+
+    def owned_changed(self) -> None:
+        """Take note that this node serves other slots than before."""
+        if self._started:
+            self.warm_up.add(self.filling.owned_changed())
+
+    def stored_until(self, store: Store) -> int | None:
+        """Return the stamp up to which the storage tier has all of a store's deletions (`replication.sync.repair.Repair`)."""
+        return self.queue.oldest_stamp() - 1 if self.filling.is_settled(store) else 0
+
+    def figures(self) -> Mapping[str, str | int | float]:
+        """Return INFO's section on the storage tier."""
+        senders = self.queue.senders.values()
+        return {
+            "storage_nodes": len(senders),
+            "storage_nodes_linked": len(self._links()),
+            "storage_nodes_failing": sum(bool(sender.failures) for sender in senders),
+            "storage_queue_keys": len(self.queue.pending),
+            "storage_keys_refused": len(self.queue.aside),
+            "storage_keys_fetched": self.reading.fetched,
+            "storage_keys_found": self.reading.found,
+            "storage_writes_waiting": len(self.queue.room),
+            "storage_slots_unsettled": self.filling.unsettled,
+            "storage_slots_unfilled": self.filling.unfilled,
+            "storage_records_added": self.filling.added,
+            "storage_warming_up": int(self.warm_up.running),
+        }
+
+    def _adopt(self, store: Store) -> WriteBehind:
+        """Have a store's missing keys come from the storage tier, and return what its replies wait for."""
+        self.filling.back(store)
+        store.pressure = self.reading.pressure
+        if store.source is None:
+            store.source = self.reading
+        return self.queue
+
+    def _watch(self) -> None:
+        """Look who is a storage node, and who of them can be reached."""
+        wanted = self._members()
+        if wanted.keys() != self.queue.senders.keys():
+            self.queue.members(wanted)
+        self.queue.go()
+        self.owned_changed()
+        self.filling.tend()
+
+    def _members(self) -> dict[int, int]:
+        """Return who is a storage node, and with which entry of the log each became one."""
+        members = self._state().members.values()
+        return {member.node_id: member.since_index for member in members if member.node_type == NodeType.STORAGE}
+
+    def _links(self) -> list[PeerLink]:
+        links = [self._link_to(node_id) for node_id in self.queue.senders]
+        return [link for link in links if link is not None and link.usable]

@@ -1,0 +1,79 @@
+"""FLUSHDB and FLUSHALL of a client of Redis Cluster, which tells every node: each empties the slots that it is the primary of.
+
+A flush sets one stamp at or under which nothing of a store exists. That is for all of its slots, so here it is one deletion a key.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.limits import EMPTYING_SLICE_COUNT, FORWARD_RETRY_FIRST_SECONDS
+from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.replies import OK, integer
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from hypercache.resp.table import Command
+    from hypercache.routing.router import Router
+    from hypercache.store import Store
+
+
+class Emptying:
+    """Empties this node's own slots, some keys at a time, so that clients are served in between.
+
+    Args:
+        is_crowded: says whether those who are to hear of the deletions are behind: then they are made more slowly.
+        delete: the command DEL, as which the deletions wait for what they promise.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        clock: Any,
+        is_crowded: Callable[[], bool],
+        delete: Command,
+        stores: Iterable[Any],
+        done: Callable[[bytes], None],
+    ) -> None:
+        self._router = router
+        self._clock = clock
+        self._is_crowded = is_crowded
+        self._delete = delete
+        self._done = done
+        self._slices = self._sliced(stores)
+        self._go_on()
+
+    def _sliced(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
+        for store in stores:
+            keys: list[bytes] = []
+            for slot in range(SLOTS):
+                # Asked anew: the ring may have changed.
+                owned = self._router.owned(store)
+                if owned is None or owned[slot]:
+                    keys += store.keys_in_slot(slot, store.count_in_slot(slot))
+                while len(keys) >= EMPTYING_SLICE_COUNT:
+                    yield store, keys[:EMPTYING_SLICE_COUNT]
+                    keys = keys[EMPTYING_SLICE_COUNT:]
+            if keys:
+                yield store, keys
+
+    def _go_on(self) -> None:
+        store, keys = next(self._slices, (None, []))
+        if store is None:
+            self._done(OK)
+            return
+
+        def call(entry: Command, request: list[bytes]) -> bytes:
+            return integer(sum(map(store.delete, keys)))
+
+        replies = run_here(store, [self._delete], [[b"DEL", *keys]], call, self._deleted)
+        if replies is not None:
+            self._deleted(replies)
+
+    def _deleted(self, replies: list[bytes]) -> None:
+        if replies[0].startswith(b"-"):
+            self._done(replies[0])
+        else:
+            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_crowded() else 0, self._go_on)

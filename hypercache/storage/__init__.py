@@ -1,5 +1,0 @@
-"""The storage tier: backends that keep records for good, and what writes to and reads from them."""
-
-from hypercache.storage.records import StoredRecord
-
-__all__ = ["StoredRecord"]

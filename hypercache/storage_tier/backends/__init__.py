@@ -1,0 +1,1 @@
+"""Storage backends: LMDB, PostgreSQL and Redis."""

@@ -1,0 +1,328 @@
+"""``redis``: records in a Redis or Valkey server, or in a cluster of them.
+
+Of every record there is a string, and an entry in the sorted set of its store's slot, whose score is the time at which it is due.
+Names hold the slot as a hash tag, so that a slot lies on one server of a cluster whole, and one script may reach its keys. A long
+value lies beside its record, in the fields of a hash.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+from zope.interface import implementer
+
+from hypercache.errors import BackendRefusedError, BackendUnavailableError, ConfigurationError
+from hypercache.interfaces import IStorageBackendFactory
+from hypercache.limits import STORAGE_PART_BYTES, STORAGE_SCRIPT_COUNT, STORAGE_SCRIPT_MAX_BYTES, STORAGE_STATEMENT_BYTES
+from hypercache.slots import SLOTS, slot_of
+from hypercache.storage_tier.backends import redis_scripts as lua
+from hypercache.storage_tier.backends.chunks import IN_PARTS, cut, is_long, joined
+from hypercache.storage_tier.backends.threaded import ThreadedBackend
+from hypercache.storage_tier.backends.urls import server_url
+from hypercache.storage_tier.records import STAMP_BYTES, StoredRecord, pack, stamp_bytes, unpack
+from hypercache.values import Encoded
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hypercache.config import Settings
+
+_FLOORS: Final = b"hc:floors"
+_SWEPT: Final = b"hc:swept"
+_STORES: Final = b"hc:stores"
+_CLUSTER: Final = "+cluster://"
+_SCHEMES: Final = ("redis://", "rediss://", "unix://", "redis+cluster://", "rediss+cluster://")
+_LATEST_EXPIRY_MS: Final = 1 << 52
+"""Sorted sets have floating-point scores, and Redis refuses times of expiry near the end of its integers."""
+
+_KEEPING: Final = "noeviction"
+"""The one policy (maxmemory-policy) under which a server keeps what it has taken."""
+
+_SLOTS_PER_COLLECTION: Final = 256
+_BUSY: Final = ("OOM", "MISCONF", "READONLY", "NOREPLICAS", "BUSY", "LOADING", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN")
+"""Errors of a server that pass."""
+
+_STAMP: Final = b"stamp"
+_PARTS_AT_ONCE_COUNT: Final = STORAGE_STATEMENT_BYTES // STORAGE_PART_BYTES
+_UPLOAD_MS: Final = 3_600_000
+"""How long parts stay that nobody has made a record of: who wrote them has died."""
+
+
+@implementer(IStorageBackendFactory)
+class RedisBackendFactory:
+    """Makes the backend: ``storage.url``."""
+
+    name = "redis"
+
+    def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
+        """Return the backend of one storage node. Raises ConfigurationError where the URL is none, or redis-py is missing."""
+        url = server_url(settings.storage.url, _SCHEMES, "redis://:PASSWORD@HOST:PORT/0")
+        try:
+            import redis  # noqa: F401 - an extra, and half a tenth of a second
+        except ImportError:
+            raise ConfigurationError("storage.backend = 'redis' needs redis-py: pip install redis") from None
+        engine = RedisEngine(
+            url, timeout_seconds=settings.storage.timeout, retention_ms=int(settings.replication.tombstone_ttl * 1000)
+        )
+        return ThreadedBackend(engine, reactor)
+
+
+class RedisEngine:
+    """Records in a server, or in a cluster."""
+
+    name = "redis"
+
+    def __init__(self, url: str, *, timeout_seconds: float, retention_ms: int) -> None:
+        self._clustered = _CLUSTER in url
+        self._url = url.replace(_CLUSTER, "://")  # where it is; ``redis+cluster://`` of any of a cluster's servers
+        self._timeout_seconds = timeout_seconds
+        self._retention_ms = retention_ms
+        self._known_stores: set[str] = set()
+        # What the round of collecting has still to look at: stores, each with the floor to sweep under, and the next slot.
+        self._round: list[tuple[str, bytes]] = []
+        self._next_slot = 0
+
+    def open(self) -> None:
+        """Connect."""
+        import redis
+        import redis.cluster
+        from redis.backoff import NoBackoff
+        from redis.retry import Retry
+
+        cls: Any = redis.cluster.RedisCluster if self._clustered else redis.Redis
+        options: dict[str, Any] = {"socket_timeout": self._timeout_seconds, "socket_connect_timeout": self._timeout_seconds}
+        if not self._clustered:
+            # A connection that a restart has ended is made anew; a server that does not answer is not asked twice.
+            options["retry"] = Retry(NoBackoff(), 1, supported_errors=(redis.ConnectionError,))
+        with self._faults():
+            self._client = cls.from_url(self._url, **options)
+            self._client.ping()
+
+    def close(self) -> None:
+        """Disconnect."""
+        self._client.close()
+
+    # Writing
+
+    def write(self, records: list[StoredRecord]) -> None:
+        """Keep records: scripts that compare stamps at the server, in one pipeline."""
+        for store in {record.store for record in records} - self._known_stores:
+            with self._faults():
+                self._client.sadd(_STORES, store.encode())
+            self._known_stores.add(store)
+        short = [record for record in records if not is_long(record)]
+        if short:
+            self._pipelined([("EVAL", lua.WRITE, len(keys), *keys, *arguments) for keys, arguments in self._scripts(short)])
+        for record in records:
+            if is_long(record):
+                self._write_long(record)
+
+    def _write_long(self, record: StoredRecord) -> None:
+        """Keep a value in parts: under a name that nobody reads until all are there."""
+        slot, stamp = slot_of(record.key), stamp_bytes(record.stamp)
+        name, parts = _record_name(record.store, slot, record.key), _parts_name(record.store, slot, record.key)
+        upload = b"hcu%b%b" % (parts[3:], stamp)
+        self._pipelined([("DEL", upload), ("HSET", upload, _STAMP, stamp), ("PEXPIRE", upload, _UPLOAD_MS)])
+        for number, part in enumerate(cut(record.value or b"")):
+            self._pipelined([("HSET", upload, number, part)])
+        data = pack(replace(record, value=IN_PARTS))
+        due = min(record.due_ms, _LATEST_EXPIRY_MS)
+        keys = name, _index_name(record.store, slot), parts, upload
+        self._pipelined([("EVAL", lua.WRITE_LONG, len(keys), *keys, data, record.key, due, self._expiry_of(record))])
+
+    def set_floor(self, store: str, stamp: int) -> None:
+        """Raise a store's floor."""
+        with self._faults():
+            self._client.sadd(_STORES, store.encode())
+            self._client.eval(lua.RAISE, 1, _FLOORS, store.encode(), stamp_bytes(stamp))
+
+    def collect(self, before_ms: int, count: int) -> int:
+        """Look at some slots of a store; return how many, 0 at the end of a round over all of them."""
+        if not self._round:
+            self._begin_round()
+        if not self._round:
+            return 0
+        store, unswept = self._round[-1]
+        slots = range(self._next_slot, min(self._next_slot + _SLOTS_PER_COLLECTION, SLOTS))
+        self._drop_due(store, slots, before_ms, count)
+        if unswept:
+            self._sweep(store, slots, unswept, count)
+        self._next_slot = slots.stop
+        if slots.stop < SLOTS:
+            return len(slots)
+        if unswept:
+            with self._faults():
+                self._client.eval(lua.RAISE, 1, _SWEPT, store.encode(), unswept)
+        self._round.pop()
+        self._next_slot = 0
+        return len(slots) if self._round else 0
+
+    def _scripts(self, records: list[StoredRecord]) -> Iterator[tuple[list[bytes], list[bytes | int]]]:
+        """Yield keys and arguments of the scripts that write: in a cluster one a slot, and none that keeps a server long."""
+        if self._clustered:
+            records = sorted(records, key=lambda record: slot_of(record.key))
+        keys: list[bytes] = []
+        arguments: list[bytes | int] = []
+        size, slot = 0, -1
+        for record in records:
+            record_slot = slot_of(record.key)
+            full = len(keys) >= 2 * STORAGE_SCRIPT_COUNT or size >= STORAGE_SCRIPT_MAX_BYTES
+            if keys and (full or (self._clustered and record_slot != slot)):
+                yield keys, arguments
+                keys, arguments, size = [], [], 0
+            slot = record_slot
+            data = pack(record)
+            size += len(data)
+            keys += (_record_name(record.store, slot, record.key), _index_name(record.store, slot))
+            arguments += (data, record.key, min(record.due_ms, _LATEST_EXPIRY_MS), self._expiry_of(record))
+        if keys:
+            yield keys, arguments
+
+    def _expiry_of(self, record: StoredRecord) -> int:
+        if record.value is None or not record.deadline:
+            return 0
+        return min(record.deadline + self._retention_ms, _LATEST_EXPIRY_MS)
+
+    def _begin_round(self) -> None:
+        with self._faults():
+            stores = self._client.smembers(_STORES)
+            floors, swept = self._client.hgetall(_FLOORS), self._client.hgetall(_SWEPT)
+        for store in sorted(stores):
+            floor = floors.get(store, b"")
+            self._round.append((store.decode(), floor if floor > swept.get(store, b"") else b""))
+
+    def _drop_due(self, store: str, slots: range, before_ms: int, count: int) -> None:
+        indexes = [_index_name(store, slot) for slot in slots]
+        while True:
+            found = self._pipelined([("ZRANGEBYSCORE", name, "(0", f"({before_ms}", "LIMIT", 0, count) for name in indexes])
+            drops = [
+                ("EVAL", lua.DROP_DUE, 2, _record_name(store, slot, member), _index_name(store, slot), member, before_ms)
+                for slot, members in zip(slots, found, strict=True)
+                for member in members
+            ]
+            if not drops:
+                return
+            self._pipelined(drops)
+
+    def _sweep(self, store: str, slots: range, floor: bytes, count: int) -> None:
+        cursors = dict.fromkeys(slots, 0)
+        while cursors:
+            found = self._pipelined([("ZSCAN", _index_name(store, slot), at, "COUNT", count) for slot, at in cursors.items()])
+            drops = [
+                ("EVAL", lua.DROP_UNDER, 2, _record_name(store, slot, member), _index_name(store, slot), member, floor)
+                for slot, (_, members) in zip(cursors, found, strict=True)
+                for member in _members(members)
+            ]
+            if drops:
+                self._pipelined(drops)
+            cursors = {slot: int(at) for slot, (at, _) in zip(cursors, found, strict=True) if int(at)}
+
+    # Reading
+
+    def read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
+        """Return what is known of keys."""
+        if not keys:
+            return []
+        asked = [("GET", _record_name(store, slot_of(key), key)) for key in keys]
+        floor, *found = self._pipelined([("HGET", _FLOORS, store.encode()), *asked])
+        return [self._whole(_above(floor, store, key, data)) for key, data in zip(keys, found, strict=True)]
+
+    def _whole(self, record: StoredRecord | None) -> StoredRecord | None:
+        """Return a record with its value, which may be in parts."""
+        if record is None or type(record.value) is not Encoded or record.value != IN_PARTS:
+            return record
+        name = _parts_name(record.store, slot_of(record.key), record.key)
+        parts: list[bytes] = []
+        while (value := joined(parts)) is None:
+            numbers = range(len(parts), len(parts) + _PARTS_AT_ONCE_COUNT)
+            ((stamp, *found),) = self._pipelined([("HMGET", name, _STAMP, *numbers)])
+            if stamp != stamp_bytes(record.stamp) or found[0] is None:
+                # Whoever asks again finds what has taken its place.
+                raise BackendUnavailableError(
+                    f"redis: the value of {record.key[:64]!r} in {record.store} was replaced as it was read"
+                )
+            parts += [part for part in found if part is not None]
+        return replace(record, value=value)
+
+    def scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
+        """Return parts of slots: two round trips for all of them."""
+        listed = self._pipelined([("ZSCAN", _index_name(store, slot), int(at or b"0"), "COUNT", count) for slot, at in places])
+        parts = [(b"%d" % int(at) if int(at) else b"", _members(members)) for at, members in listed]
+        found = iter(self.read(store, [key for _, keys in parts for key in keys]))
+        return [(cursor, [record for record in islice(found, len(keys)) if record is not None]) for cursor, keys in parts]
+
+    def floors(self) -> dict[str, int]:
+        """Return the floors of the stores that have one."""
+        with self._faults():
+            floors = self._client.hgetall(_FLOORS)
+        return {store.decode(): int.from_bytes(floor, "big") for store, floor in floors.items()}
+
+    def health(self) -> dict[str, str | int]:
+        """Return whether it answers, and a warning where it may drop what it is to keep."""
+        with self._faults():
+            if self._clustered:
+                told = self._client.info("memory", target_nodes=self._client.PRIMARIES)
+            else:
+                told = self._client.info("memory")
+        servers = [told] if "maxmemory_policy" in told else list(told.values())
+        policies = {server["maxmemory_policy"] for server in servers if server.get("maxmemory")} - {_KEEPING}
+        health: dict[str, str | int] = {"server": "cluster" if self._clustered else "single"}
+        if policies:
+            health["warning"] = (
+                f"maxmemory-policy is {' and '.join(sorted(policies))}: redis drops records for good when its memory is full; "
+                f"set it to {_KEEPING}, there (CONFIG SET maxmemory-policy {_KEEPING}) and in its configuration"
+            )
+        return health
+
+    # Inside
+
+    def _pipelined(self, commands: list[tuple[Any, ...]]) -> list[Any]:
+        with self._faults():
+            pipeline = self._client.pipeline() if self._clustered else self._client.pipeline(transaction=False)
+            for command in commands:
+                pipeline.execute_command(*command)
+            answers: list[Any] = pipeline.execute()
+            return answers
+
+    @contextmanager
+    def _faults(self) -> Iterator[None]:
+        """Raise what redis-py raises as errors of a backend."""
+        import redis.exceptions as faults
+
+        try:
+            yield
+        except (faults.AuthenticationError, faults.AuthorizationError, faults.NoPermissionError) as error:
+            raise BackendRefusedError(f"redis: {error}") from None
+        except faults.ResponseError as error:
+            # A pipeline tells which command failed, before what the server says.
+            passes = any(word in str(error) for word in _BUSY)
+            raise (BackendUnavailableError if passes else BackendRefusedError)(f"redis: {error}") from None
+        except (faults.RedisError, OSError) as error:
+            raise BackendUnavailableError(f"redis: {error}") from None
+
+
+def _record_name(store: str, slot: int, key: bytes) -> bytes:
+    # With its length the store's name cannot run into the key.
+    return b"hc:{%d}:%d:%b:%b" % (slot, len(store), store.encode(), key)
+
+
+def _parts_name(store: str, slot: int, key: bytes) -> bytes:
+    return b"hcp%b" % _record_name(store, slot, key)[2:]
+
+
+def _index_name(store: str, slot: int) -> bytes:
+    return b"hci:{%d}:%b" % (slot, store.encode())
+
+
+def _members(answer: Any) -> list[bytes]:
+    """Return the members of a ZSCAN's answer: pairs with their scores, or members and scores in turn."""
+    return [entry[0] for entry in answer] if answer and isinstance(answer[0], tuple | list) else list(answer[::2])
+
+
+def _above(floor: bytes | None, store: str, key: bytes, data: bytes | None) -> StoredRecord | None:
+    if data is None or (floor is not None and data[:STAMP_BYTES] <= floor):
+        return None
+    return unpack(store, key, data)

@@ -1,0 +1,29 @@
+"""Which backend the settings name."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.config.choices import choose
+from hypercache.storage_tier.backends.lmdb_backend import LMDBBackendFactory
+from hypercache.storage_tier.backends.postgres_backend import PostgresBackendFactory
+from hypercache.storage_tier.backends.redis_backend import RedisBackendFactory
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hypercache.config import Settings
+
+
+def built_in_backends() -> tuple[Any, ...]:
+    """Return the factories that HyperCache has itself."""
+    return (LMDBBackendFactory(), RedisBackendFactory(), PostgresBackendFactory())
+
+
+def backend_named(settings: Settings, plugins: Mapping[str, Any], reactor: Any) -> Any:
+    """Return the backend that ``storage.backend`` names, not opened yet.
+
+    Raises ConfigurationError where there is none of that name, or its settings do not suffice.
+    """
+    factories = {**{factory.name: factory for factory in built_in_backends()}, **plugins}
+    return choose("storage.backend", settings.storage.backend, factories).backend(settings, reactor)

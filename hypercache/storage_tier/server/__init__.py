@@ -1,0 +1,1 @@
+"""Storage node: handles reads and writes from cache nodes."""

@@ -1,0 +1,1 @@
+"""Write-behind: queues changes and sends them to storage nodes."""

@@ -1,0 +1,49 @@
+"""What the queue has of a key that was told in steps, made whole: a value, and the commands that changed it since."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+from twisted.logger import Logger
+
+from hypercache.errors import BackendRefusedError
+from hypercache.raft_stores.command_replay import Replayer
+from hypercache.storage_tier.write_behind.queue import Kind, Queued
+from hypercache.values import decoded, encoded
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.storage_tier.records import StoredRecord
+
+_log = Logger()
+
+
+def folded(changes: Sequence[Queued]) -> StoredRecord:
+    """Return the record that changes of one key have led to.
+
+    Raises BackendRefusedError where they do not follow each other, or a command does not run here.
+    """
+    first, *steps = changes
+    key, stamp = first.record.key, first.record.stamp
+    fault = BackendRefusedError(f"what has changed of the key {key[:64]!r} in {first.record.store} cannot be made whole")
+    if first.kind is Kind.STEPS:
+        raise fault
+    if not steps:
+        return first.record
+    replay = Replayer(_report).replay
+    value = None if first.record.value is None else decoded(first.record.value)
+    for each in steps:
+        if value is None or each.follows != stamp:
+            raise fault
+        if each.record.value:
+            value = replay(key, value, each.record.value)
+        stamp = each.record.stamp
+    if value is None:
+        raise fault
+    return replace(steps[-1].record, value=encoded(value))
+
+
+def _report(command: str, failure: Exception) -> None:
+    _log.error("{command} of the queue for the storage tier does not run: {failure}", command=command, failure=failure)

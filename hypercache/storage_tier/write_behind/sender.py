@@ -1,0 +1,169 @@
+"""What brings one storage node the changes of a queue: in their order, batch by batch, again until it has them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.logger import Logger
+
+from hypercache.changes.message_builder import FLUSH_COMMAND
+from hypercache.changes.record_codec import set_message
+from hypercache.changes.stamps import ttl_of
+from hypercache.errors import RequestError
+from hypercache.limits import REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS, TRANSFER_PART_BYTES
+from hypercache.net.outage_log import Outage
+from hypercache.storage_tier.server.writes import ALONE
+from hypercache.wire import Message, Operation, Status
+from hypercache.wire.extension import stamped_head
+from hypercache.wire.messages import ReplicateData, ReplicateResponse
+from hypercache.wire.parts import Payload, Pieces
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from twisted.internet.defer import Deferred
+
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.storage_tier.write_behind.queue import Queued
+
+_log = Logger()
+_DELETE: Final = int(Operation.DELETE)
+_APPLY: Final = int(Operation.APPLY)
+
+
+class Sender:
+    """Sends to one storage node."""
+
+    def __init__(
+        self,
+        node_id: int,
+        *,
+        link: Callable[[], PeerLink | None],
+        read: Callable[[int], Deferred[list[Queued]]],
+        written: Callable[[], int],
+        taken: Callable[[], None],
+        refused: Callable[[Queued], None],
+        clock: Any,
+    ) -> None:
+        self.node_id = node_id
+        self.position = 0  # it has every change up to this number
+        self.failures = 0  # batches that it did not take, since it took one
+        self._link = link
+        self._read = read
+        self._written = written
+        self._taken = taken  # called when the storage node has more of them
+        self._refused = refused  # called with a change that it refuses, while it may take those behind it
+        self._clock = clock
+        fails, works = "does not take what is written", "takes what is written again"
+        self._outage = Outage(_log, clock, f"storage node {node_id} {fails}", f"storage node {node_id} {works}")
+        self._busy = False
+        self._stopped = False
+        self._again: Any = None
+        # Of the batch that is under way: how many are not answered yet, why it is to be sent again, what is refused by itself.
+        self._open = 0
+        self._failed = ""
+        self._alone: list[Queued] = []
+        self._refusal = ""
+
+    @property
+    def trouble(self) -> str:
+        """What keeps the storage node from taking changes; empty where nothing is known to."""
+        link = self._link()
+        if link is None or not link.usable:
+            return f"storage node {self.node_id} cannot be reached"
+        return f"storage node {self.node_id} says: {self._refusal}" if self.failures else ""
+
+    def go(self) -> None:
+        """There is more to bring, or the storage node has come back."""
+        if self._busy or self._stopped or (self._again is not None and self._again.active()):
+            return
+        link = self._link()
+        if link is None or not link.usable:
+            return
+        self._busy = True
+        self._read(self.position).addCallbacks(self._send, self._not_read, callbackArgs=(self._written(),))
+
+    def stop(self) -> None:
+        """Bring nothing any more."""
+        self._stopped = True
+        if self._again is not None and self._again.active():
+            self._again.cancel()
+
+    # Inside
+
+    def _send(self, batch: Sequence[Queued], written: int) -> None:
+        self._busy = bool(batch)
+        link = self._link()
+        if not batch and written > self.position:
+            # What had these numbers has others by now, or was dropped.
+            self.position = written
+            self._taken()
+        if not batch or self._stopped:
+            return
+        if link is None or not link.usable:
+            self._busy = False
+            return
+        self._open, self._failed, self._alone, last = len(batch), "", [], batch[-1].number
+        first = link.factory.numbers.take(len(batch))
+        payloads = [_payload(each, number) for number, each in enumerate(batch, first)]
+
+        def answered(number: int, answer: Message | RequestError) -> None:
+            if answer.__class__ is not ReplicateResponse or answer.status != Status.SUCCESS:
+                if answer == ALONE:
+                    self._alone.append(batch[number - first])
+                else:
+                    self._failed = _reason(answer)
+            self._open -= 1
+            if not self._open:
+                self._over(last)
+
+        try:
+            link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, answered)
+        except RequestError as error:
+            self._failed, self._open = str(error), 0
+            self._over(last)
+
+    def _over(self, last: int) -> None:
+        self._busy = False
+        if self._failed:
+            self._put_off(self._failed)
+            return
+        self._outage.worked()
+        self.failures = 0
+        for queued in self._alone:
+            self._refused(queued)
+        self.position = last
+        self._taken()
+        self.go()
+
+    def _not_read(self, failure: Any) -> None:
+        self._busy = False
+        self._put_off(failure.getErrorMessage())
+
+    def _put_off(self, reason: str) -> None:
+        """Try the same batch again, later each time: what it has of that already does no harm (the later stamp wins)."""
+        if self._stopped:
+            return
+        self._refusal = reason
+        self._outage.failed(reason)
+        delay_ms = min(REPLICATION_RETRY_FIRST_MS << min(self.failures, 10), REPLICATION_RETRY_MAX_MS)
+        self.failures += 1
+        self._again = self._clock.callLater(delay_ms / 1000, self.go)
+
+
+def _reason(answer: Message | RequestError) -> str:
+    if isinstance(answer, ReplicateResponse):
+        return "retry later" if answer.status == Status.RETRY_LATER else f"refused, with error {answer.error_code}"
+    return str(answer)
+
+
+def _payload(queued: Queued, number: int) -> Payload:
+    record = queued.record
+    if queued.is_floor:
+        message = ReplicateData(_APPLY, 0, record.store, b"", FLUSH_COMMAND)
+    elif record.value is None:
+        message = ReplicateData(_DELETE, 0, record.store, record.key, b"")
+    else:
+        message = set_message(record.store, record.key, record.value, ttl_of(record.deadline, record.stamp))
+    head = stamped_head(number, record.stamp)
+    return Pieces(head, *message.encode_pieces()) if len(message.value) > TRANSFER_PART_BYTES else head + message.encode_payload()

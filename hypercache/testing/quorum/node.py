@@ -1,0 +1,369 @@
+"""A simulated node of the data plane: its lives, its links, and the commands of its clients.
+
+What it does for its slots, as their primary and as a replica, is `hypercache.replication.quorum.manager.QuorumStores`, as in any
+node.
+"""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from hypercache.changes.dispatcher import Changes, Sink
+from hypercache.cluster_state.state import ControlState
+from hypercache.errors import LinkLostError
+from hypercache.limits import LEASE_SECONDS
+from hypercache.raft_stores.named_stores import ClusterStores
+from hypercache.replication.quorum.lease_service import LeaseKeeper
+from hypercache.replication.quorum.manager import QuorumStores
+from hypercache.replication.quorum.model.takeover import Epoch
+from hypercache.replication.quorum.records import LEVEL_PULL, digest_of
+from hypercache.resp import built_in_commands
+from hypercache.store import Keyspace, Store, built_in_policies
+from hypercache.testing.quorum.control import CONTROL, EPOCH_MS, START_SECONDS, STORE, Entries, ReadyFor, Register, Synced
+from hypercache.testing.quorum.disk import DataDisk
+from hypercache.testing.sim.clock import NodeClock
+from hypercache.wire.messages import QuorumCompare, QuorumLevel, QuorumPull, QuorumWrite
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.changes.outbox import Change
+    from hypercache.replication.quorum.model.views import SlotViews
+    from hypercache.replication.quorum.primary import QuorumPrimary
+    from hypercache.testing.checker.histories import Call
+    from hypercache.testing.quorum.world import Envelope, World
+
+_LOOK_SECONDS: Final = 0.25
+_SILENCE_SECONDS: Final = 1.0
+_PATIENCE_SECONDS: Final = (1.0, 2.5)
+_RATE_ERROR: Final = 0.04
+_SKEW_MS: Final = 10_000
+_TABLE: Final = built_in_commands()
+_POLICIES: Final = built_in_policies()
+_NAMES: Final = {"get": b"GET", "set": b"SET", "incr": b"INCR", "delete": b"DEL"}
+_ASKED: Final[dict[Any, str]] = {QuorumCompare: "compare", QuorumWrite: "write", QuorumPull: "pull", QuorumLevel: "level"}
+
+
+class DataLink:
+    """A link of a start of a node to one of another node, or to the control plane; stands for `net.peers.protocol.PeerLink`."""
+
+    def __init__(self, world: World, node: DataNode, to: int, boot: int) -> None:
+        self.boot = boot
+        self.usable = True
+        self._world = world
+        self._node = node
+        self._to = to
+        self._number = 0
+        # By number: when it was asked, seconds, and who takes the answer.
+        self._asked: dict[int, tuple[float, Callable[[int, Any], None]]] = {}
+
+    def ask(self, message: Any, answered: Callable[[int, Any], None], *, timeout: float) -> None:
+        """Ask something; who is not answered for long takes the link for lost."""
+        self._number += 1
+        self._asked[self._number] = self._node.quorum.seconds(), answered
+        self._world.send(self._node.id, self._to, message, self._number)
+
+    def send(self, message: Any) -> None:
+        """Say something that has no answer."""
+        self._world.send(self._node.id, self._to, message)
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether something is not answered yet."""
+        return bool(self._asked)
+
+    def answered(self, number: int, answer: Any) -> None:
+        """Take an answer; one that comes twice counts once."""
+        _, sink = self._asked.pop(number, (0.0, None))
+        if sink is not None:
+            sink(number, answer)
+
+    def is_silent(self, now: float) -> bool:
+        """Whether something that was asked is not answered since long ago."""
+        return any(now - asked > _SILENCE_SECONDS for asked, _ in self._asked.values())
+
+    def lose(self) -> None:
+        """Be no more: nothing is answered."""
+        self.usable = False
+        asked, self._asked = self._asked, {}
+        for number, (_, sink) in asked.items():
+            sink(number, LinkLostError("the link was lost"))
+
+
+class DataNode(Sink):
+    """A node, over all its lives."""
+
+    leader = CONTROL  # whom it asks for leases
+    clock: NodeClock  # its reactor; another one in each life
+    keyspace: Keyspace
+    quorum: QuorumStores
+
+    def __init__(self, node_id: int, world: World) -> None:
+        self.id = node_id
+        self.boot = 0  # how often it was started
+        self.applied = 0  # the last entry that it has applied
+        self.alive = self.asleep = False
+        self.disk = DataDisk(self, world)  # what outlasts a crash
+        self._world = world
+        self._random = random.Random(world.random.getrandbits(32))
+        self._rate = 1.0 + self._random.uniform(-_RATE_ERROR, _RATE_ERROR)
+        self._ahead_ms = self._random.randint(-_SKEW_MS, _SKEW_MS)
+        self._backlog: list[Callable[[], None]] = []
+
+    # Life
+
+    def _wire(self) -> None:
+        """Hold nothing, and know of nobody."""
+        rng, world = self._random, self._world
+        own: Any = self
+        clock = self.clock = NodeClock(world.clock, rate=self._rate, run=self.enter)
+        self.keyspace = Keyspace(origin=self.id, rng=random.Random(rng.getrandbits(32)))
+        self.keyspace.advance(self.wall_ms())
+        changes = Changes(self.keyspace, clock)
+        self.links: dict[int, Any] = {CONTROL: DataLink(world, self, CONTROL, 0)}
+        self._ring = _stand_in(own_id=self.id, committed=None)
+        self._machine = _stand_in(applying_index=0, stores=_stand_in(stores={}, now_ms=0))
+        self._named = ClusterStores(own, self._machine, self.keyspace, _POLICIES, clock)
+        self.quorum = QuorumStores(
+            self.boot,
+            self.keyspace,
+            changes,
+            self._ring,
+            link_to=self.links.get,
+            clock=clock,
+            timeout=rng.choice(_PATIENCE_SECONDS),
+        )
+        self.quorum.keeping = own.disk
+        self.quorum.opened = lambda: self.keyspace.own_slots(self._owned)
+        # No node leads, so the desk that it would ask is none of its own.
+        self.quorum.wants_lease = LeaseKeeper(self.quorum, self.boot, own, own, link_to=self.links.get, seconds=LEASE_SECONDS).look
+        changes.add(self, received=False)
+        self._state = ControlState()
+        self._deleted: set[bytes] = set()
+
+    def start(self, *, founding: bool = False) -> None:
+        """Begin a life with what the last one left."""
+        self.boot += 1
+        self.alive, self.asleep = True, False
+        self._wire()
+        self.disk.begin(self.keyspace)
+        log = self._world.control.log
+        # The last entries that were committed are no more than that to the next start.
+        self.applied = 0 if founding else max(1, self.applied - 1 - self._random.randrange(3))
+        self._apply(log[0 if founding else self.applied + 1 : 3 if founding else self.applied + 2])
+        if founding:
+            self.disk.settle()
+        self.clock.callLater(self._random.random() * _LOOK_SECONDS, self._look)
+
+    def die(self, *, durable: bool, stale: bool) -> None:
+        """End this life.
+
+        ``durable``: whether all that was acknowledged is found again. ``stale``: otherwise, whether some of it is.
+        """
+        if self.alive:
+            self._world.trace(f"{self.id} dies, {'durable' if durable else 'stale' if stale else 'empty'}")
+            self.disk.crash(durable=durable, stale=stale)
+            self.alive = self.asleep = False
+            self._backlog.clear()
+            self.clock.stop()
+
+    def sleep(self) -> None:
+        """Stop doing anything; what comes meanwhile waits."""
+        self.asleep = self.alive
+
+    def wake(self) -> None:
+        """Go on."""
+        self.asleep = False
+        backlog, self._backlog = self._backlog, []
+        for call in backlog:
+            self.enter(call)
+
+    def enter(self, call: Callable[[], None]) -> None:
+        """Let something happen on the node, later where it sleeps."""
+        if self.asleep:
+            self._backlog.append(call)
+        elif self.alive:
+            self.keyspace.advance(self.wall_ms())
+            call()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it lives and is awake."""
+        return self.alive and not self.asleep
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether it has asked for a lease and has no answer yet."""
+        return self.alive and self.links[CONTROL].is_asking
+
+    def wall_ms(self) -> int:
+        """Return what its wall clock shows, Unix milliseconds."""
+        since = self._world.clock.seconds() - START_SECONDS
+        return EPOCH_MS + int(since * self._rate * 1000) + self._ahead_ms
+
+    def jump(self) -> None:
+        """Let the wall clock show another time."""
+        self._ahead_ms = self._random.randint(-_SKEW_MS, _SKEW_MS)
+
+    # Its part in the store
+
+    @property
+    def store(self) -> Store:
+        """Its records."""
+        return self.quorum.stores[STORE].store
+
+    @property
+    def made(self) -> int:
+        """The entry with which the store began whose records these are."""
+        return self.quorum.stores[STORE].created
+
+    @property
+    def levels(self) -> SlotViews:
+        """How level they are."""
+        return self.quorum.stores[STORE].levels
+
+    @property
+    def primary(self) -> QuorumPrimary:
+        """What it does for the slots that it is the primary of."""
+        return self.quorum.stores[STORE].primary
+
+    @property
+    def epochs(self) -> Mapping[int, Epoch]:
+        """How far it is with these slots."""
+        return self.primary.epochs if self.alive else {}
+
+    def _owned(self, store: Store) -> bytearray | None:
+        part = self.quorum.of(store)
+        return None if part is None else part.primary.owned
+
+    def serves(self, slot: int) -> bool:
+        """Whether it would run commands on a slot now, but for its lease."""
+        return self.is_running and bool(self.primary.owned[slot])
+
+    def digest(self, slot: int) -> int:
+        """Return a number for all that is held of a slot."""
+        return digest_of(self.store, slot)
+
+    # What it sees and says
+
+    def _look(self) -> None:
+        """See to the links, and tell the control plane how this node is (`hypercache.cluster.reconciler`)."""
+        self.clock.callLater(_LOOK_SECONDS, self._look)
+        world, quorum = self._world, self.quorum
+        for other, node in world.nodes.items():
+            link = self.links.get(other)
+            cut = world.network.is_cut(self.id, other) or world.network.is_cut(other, self.id)
+            if link is None:
+                if node.is_running and not cut and other != self.id:
+                    self.links[other] = DataLink(world, self, other, node.boot)
+            elif cut or not (link.usable and node.alive) or link.boot != node.boot or link.is_silent(quorum.seconds()):
+                del self.links[other]
+                link.lose()
+                if node.alive and self.id in node.links:
+                    # A link ends at both ends.
+                    node.links[self.id].usable = False
+        control = self.links[CONTROL]
+        member = self._state.members[self.id]
+        if member.boot != self.boot:
+            control.send(Register(self.boot))
+        elif not quorum.reaches_enough():
+            control.send(Synced(self.boot, level=False))
+        elif not member.is_in_sync and quorum.is_in_sync():
+            control.send(Synced(self.boot, level=True))
+        plan = self._world.control.log[self.applied].plan
+        if plan and not self.primary.unready(lost=False):
+            control.send(ReadyFor(plan, self.applied))
+
+    def receive(self, sender: int, envelope: Envelope) -> None:
+        """Take what the network brings."""
+        if self.alive and envelope.boot_to == self.boot:
+            self.enter(partial(self._take, sender, envelope))
+
+    def _take(self, sender: int, envelope: Envelope) -> None:
+        message = envelope.message
+        if isinstance(message, Entries):
+            self._apply(self._world.control.log[self.applied + 1 : message.upto + 1])
+        elif envelope.answers:
+            link = self.links.get(sender)
+            if link is not None and link.boot == envelope.boot:
+                link.answered(envelope.number, message)
+        elif self._world.pace and not self._world.calm and isinstance(message, QuorumPull) and message.kind == LEVEL_PULL:
+            # Its turn comes when the records of others have been sent.
+            self.clock.callLater(self._random.random() * self._world.pace, self._answer, sender, envelope)
+        else:
+            self._answer(sender, envelope)
+
+    def _answer(self, sender: int, envelope: Envelope) -> None:
+        answer: Deferred[Any] = maybeDeferred(self.quorum.take, _ASKED[type(envelope.message)], sender, envelope.message)
+        if envelope.number:
+            answer.addCallback(self._world.answer_to, self.id, sender, envelope)
+        answer.addErrback(self._world.fail)
+
+    def _apply(self, entries: list[Any]) -> None:
+        """Apply entries of the log, in the order of `hypercache.roles.wiring.consensus`."""
+        for committed in entries:
+            before, state = self._state, committed.state
+            self._state = state
+            self.applied = self._machine.applying_index = committed.index
+            self._machine.stores.now_ms = committed.when_ms
+            self._named.changed(before, state)
+            self._ring.committed = committed.view(self.id, self._ring.committed)
+            self.quorum.applied(before, state)
+
+    # Commands
+
+    def execute(self, call: Call, key: bytes, slot: int, done: Callable[[object, str | None], None]) -> None:
+        """Run a client's command; ``done`` takes its result, and the error line where it has none."""
+        quorum, world = self.quorum, self._world
+        if not self.serves(slot) or not quorum.holds_lease():
+            done(None, "CLUSTERDOWN")
+            return
+        result = self._run(key, call)
+        if self._random.random() < world.naps:
+            # It is stopped between taking the value and looking at its lease.
+            world.nap(self)
+        self.enter(partial(self._hold, call, key, partial(done, result)))
+
+    def _hold(self, call: Call, key: bytes, done: Callable[[str | None], None]) -> None:
+        name = _NAMES[call[0]]
+        guard: Any = self.store.guard
+        if not guard.hold([_TABLE.find(name)], [[name, key]], done):
+            done(None)
+
+    def _run(self, key: bytes, call: Call) -> object:
+        """Return what a command answers."""
+        store = self.store
+        before, value = store.record(key), store.get(key)
+        if before is not None and value is None:
+            self._world.expires(key)
+        name, *arguments = call
+        if name == "get":
+            return value
+        if name == "delete":
+            if value is not None:
+                self._deleted.add(key)
+            return store.delete(key)
+        if name == "incr":
+            total = int(value or b"0") + 1
+            store.replace(key, b"%d" % total)
+            return total
+        deadline = arguments[1] if len(arguments) > 1 else 0
+        store.put(key, arguments[0], store.now_ms + deadline if deadline else 0)
+        return True
+
+    def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
+        """Take note of what expires: that is what nobody has deleted (`Sink`)."""
+        for key in whole:
+            if key not in self._deleted and store.record(key) is None:
+                self._world.expires(key)
+        self._deleted.clear()
+
+
+def _stand_in(**attributes: Any) -> Any:
+    """Return what has these attributes of something larger."""
+    return SimpleNamespace(**attributes)

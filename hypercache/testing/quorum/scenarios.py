@@ -1,0 +1,223 @@
+"""Faults that follow one another with a purpose: what chance alone brings about too seldom."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.testing.quorum.control import CONTROL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.testing.quorum.world import World
+
+STORY_KINDS: Final = ("usurp", "relay", "flap", "handover", "renew")
+_POLL_SECONDS: Final = 0.05
+_PATIENCE_SECONDS: Final = 9.0
+
+
+class Stories:
+    """Plays stories in a world."""
+
+    def __init__(self, world: World, replicas: int) -> None:
+        self._world = world
+        self._random = world.random
+        self._replicas = replicas
+
+    def usurp(self) -> None:
+        """A primary is passed over and does not hear of it, until its successor has served for a while."""
+        world, random = self._world, self._random
+        found = self._serving()
+        if found is None:
+            return
+        slot, old = found
+        node = world.nodes[old]
+        way = random.choice(("lag", "deaf", "mate", "lead", "sleep", "cut"))
+        heard = set(world.nodes) if way == "deaf" else {old}
+        mate = random.choice(world.control.state.acting[slot].active)
+        if way == "mate":
+            # One replica is heard by both, and has both from their own mouths alone.
+            heard.add(mate)
+        pairs = world.network.separate([old], [other for other in world.nodes if other not in heard])
+        if way in ("lag", "deaf", "mate"):
+            # It goes on asking for leases.
+            world.lagging.update((old, mate) if way == "mate" else (old,))
+            world.shunned.add(old)
+            world.control.shun(old)
+        elif way == "lead" and not world.control.misled:
+            world.control.depose(frozenset((old,)))
+        elif way == "sleep":
+            # What it asked for is answered while it sleeps; what others do, it does not hear of.
+            world.lagging.add(old)
+            self._when(lambda: node.is_asking, 0.0, node.sleep, node.sleep)
+        else:
+            pairs += world.network.separate([old], [CONTROL])
+
+        def end() -> None:
+            world.network.mend(pairs)
+            world.lagging.difference_update((old, mate))
+            world.shunned.discard(old)
+            if way == "lead":
+                world.control.enlighten()
+
+        def wake() -> None:
+            node.wake()
+            self._after(random.uniform(0.2, 2.0), end)
+
+        def cut() -> None:
+            pairs.extend(world.network.separate([old], [other for other in world.nodes if other != old]))
+
+        if way == "deaf":
+            # It has promised its successor; of what that one writes it hears nothing.
+            self._when(lambda: self._serves_but(slot, old), 0.0, cut, cut)
+        self._when(lambda: self._serves_but(slot, old), random.uniform(0.3, 2.5), wake, end)
+
+    def relay(self) -> None:
+        """A primary is cut off, its successor serves and is cut off too; the first one, who knows nothing, is there again."""
+        world, random = self._world, self._random
+        found = self._serving()
+        if found is None:
+            return
+        slot, old = found
+        mates = [other for other in world.control.state.acting[slot].active if other != old]
+        mates = random.sample(mates, (self._replicas - 1) // 2 - 1) if self._replicas > 3 else []
+        rest = [other for other in (*world.nodes, CONTROL) if other != old and other not in mates]
+        pairs = world.network.separate([old, *mates], rest)
+
+        def turn() -> None:
+            heir = world.control.state.acting[slot].primary
+            others = [other for other in (*world.nodes, CONTROL) if other != heir]
+            more = world.network.separate([heir], others) if heir else []
+            world.network.mend(pair for pair in pairs if pair not in more and heir not in pair)
+            self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(more + pairs))
+
+        self._when(lambda: self._serves_but(slot, old), random.uniform(0.1, 1.5), turn, lambda: world.network.mend(pairs))
+
+    def flap(self) -> None:
+        """A primary that nobody hears writes, and begins again at once; it is heard for a while, and then no more."""
+        world, random = self._world, self._random
+        found = self._serving()
+        if found is None:
+            return
+        slot, old = found
+        others = [other for other in world.nodes if other != old]
+        pairs = world.network.separate([old], others)
+
+        def turn() -> None:
+            world.control.shun(old)
+            self._after(0.5, lambda: world.network.mend(pairs))
+            self._when(serves, random.uniform(0.1, 1.0), lose, lambda: None)
+
+        def serves() -> bool:
+            return world.control.state.acting[slot].primary == old and world.nodes[old].serves(slot)
+
+        def lose() -> None:
+            more = world.network.separate([old], [*others, CONTROL])
+            self._after(random.uniform(3.0, 6.0), lambda: world.network.mend(more))
+
+        self._after(random.uniform(0.2, 1.0), turn)
+
+    def handover(self) -> None:
+        """A plan becomes active, and the primary that was ready for it does not hear of that for a while."""
+        world, random = self._world, self._random
+        found = self._serving()
+        if found is None or world.control.state.plan:
+            return
+        slot, old = found
+        acting = world.control.state.acting[slot]
+        fresh = [node for node in world.nodes if node not in acting.active]
+        kept = random.sample(acting.active, random.randrange(len(acting.active)))
+        new = (random.sample(fresh, len(fresh)) + kept)[: self._replicas]
+        if len(new) < self._replicas:
+            return
+        world.control.propose({slot: tuple(new)})
+        pairs: list[tuple[int, int]] = []
+
+        def hide() -> None:
+            world.lagging.add(old)
+            others = [node for node in new if node != old]
+            away = random.sample(others, min(len(others), random.choice((0, 1, len(others)))))
+            pairs.extend(world.network.separate([old], away))
+            self._after(random.uniform(1.0, 5.0), end)
+
+        def end() -> None:
+            world.lagging.discard(old)
+            world.network.mend(pairs)
+
+        def ready() -> bool:
+            epoch = world.nodes[old].epochs.get(slot)
+            return epoch is not None and bool(epoch.ready or epoch.quorum.planned)
+
+        self._when(ready, 0.0, hide, end)
+
+    def renew(self) -> None:
+        """A primary that is ready for a plan of two slots starts anew, and serves again before the other slot is ready."""
+        world, random = self._world, self._random
+        state = world.control.state
+        if state.plan or len(state.acting) < 2:
+            return
+        slot, other = random.sample(list(state.acting), 2)
+        first, second = state.acting[slot].primary, state.acting[other].primary
+        if not first or not second or first == second:
+            return
+        lists = {each: tuple(random.sample(list(world.nodes), self._replicas)) for each in (slot, other)}
+        # The other slot gets on no further for now.
+        pairs = world.network.separate([second], [node for node in lists[other] if node != first])
+        world.control.propose(lists)
+        node = world.nodes[first]
+
+        def is_ready() -> bool:
+            epoch = node.epochs.get(slot)
+            return epoch is not None and bool(epoch.ready)
+
+        def serves_again() -> bool:
+            epoch = node.epochs.get(slot)
+            return node.is_running and epoch is not None and epoch.serves and not epoch.ready
+
+        def end() -> None:
+            world.network.mend(pairs)
+
+        def restart() -> None:
+            node.die(durable=True, stale=False)
+            node.start()
+            # The planned nodes hear nothing of what it writes in its new life.
+            unheard = world.network.separate([first], [each for each in lists[slot] if each not in state.acting[slot].active])
+            self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(unheard))
+            self._when(serves_again, random.uniform(0.0, 0.6), end, end)
+
+        self._when(is_ready, 0.0, restart, end)
+
+    def _serving(self) -> tuple[int, int] | None:
+        world = self._world
+        found = [
+            (slot, acting.primary)
+            for slot, acting in world.control.state.acting.items()
+            if acting.primary and world.nodes[acting.primary].serves(slot)
+        ]
+        return self._random.choice(found) if found else None
+
+    def _serves_but(self, slot: int, old: int) -> bool:
+        world = self._world
+        primary = world.control.state.acting[slot].primary
+        return primary not in (0, old) and world.nodes[primary].serves(slot)
+
+    def _when(self, condition: Callable[[], bool], delay: float, then: Callable[[], None], otherwise: Callable[[], None]) -> None:
+        """Do one thing some time after a condition has come true, or another when that takes too long."""
+        deadline = self._world.clock.seconds() + _PATIENCE_SECONDS
+
+        def look() -> None:
+            if condition():
+                self._after(delay, then)
+            elif self._world.clock.seconds() > deadline:
+                self._after(0.0, otherwise)
+            else:
+                self._after(_POLL_SECONDS, look)
+
+        look()
+
+    def _after(self, delay: float, call: Callable[[], None]) -> None:
+        def happen() -> None:
+            if not self._world.calm:
+                call()
+
+        self._world.clock.schedule(delay, happen)

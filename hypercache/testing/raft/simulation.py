@@ -1,0 +1,268 @@
+"""One run from one number: which group, which faults, which load; and what is said when a promise breaks."""
+
+from __future__ import annotations
+
+import random
+import zlib
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from hypercache.raft import Options
+from hypercache.raft_driver.driver import ConsensusLimits
+from hypercache.testing.raft.cells import CellOperation
+from hypercache.testing.raft.group import SimulatedGroup
+from hypercache.testing.raft.invariants import InvariantError
+from hypercache.testing.raft.load import CellLoad
+from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults, Nemesis
+from hypercache.testing.raft.node import NodeSettings, SimulatedNode
+
+TRACE_EVENTS: Final = 200
+_CALM_SECONDS: Final = 10.0
+_TICK_SECONDS: Final = 0.5
+_ELECTION_TICKS: Final = 4
+_LEASE_TICKS: Final = 3
+_PATIENCE_SECONDS: Final = 3.0
+_ATTEMPTS: Final = 4
+_SPARE: Final = tuple(range(6, 14))
+
+
+class Scenario(msgspec.Struct, frozen=True, kw_only=True):
+    """What a run is like."""
+
+    voters: tuple[int, ...]
+    settings: NodeSettings
+    faults: Faults
+    spare: tuple[int, ...] = ()  # ids of nodes that may be added
+    clients: int = 4  # how many ask at a time
+    think_seconds: float = 0.5  # how long each waits between two operations, on the average
+    jitter: float = 0.004  # how much longer than a millisecond a message may take, seconds
+
+
+ScenarioMaker: TypeAlias = "Callable[[int], Scenario]"
+"""Draws a scenario from a seed."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """What came of a run."""
+
+    seed: int
+    answered: int  # operations that were answered
+    committed: int  # entries
+    terms: int
+    sent: int  # messages
+    digest: int  # of all events; 0 where they were not traced
+
+
+class SimulationError(AssertionError):
+    """A run broke a promise."""
+
+    def __init__(self, seed: int, seconds: float, violation: str, events: list[str], option: str = "") -> None:
+        lines = [f"seed {seed}: {violation}", "the last events:", *(f"  {event}" for event in events)]
+        lines.append(f"again: python -m hypercache.testing {option}--seed {seed} --seconds {seconds:g}")
+        super().__init__("\n".join(lines))
+        self.seed = seed
+        self.violation = violation
+
+
+class Trace:
+    """The events of a run as sentences: the last of them, and a digest of all."""
+
+    def __init__(self, clock: Callable[[], float], keep: int = TRACE_EVENTS) -> None:
+        self.events: deque[str] = deque(maxlen=keep)
+        self.digest = 0
+        self._clock = clock
+
+    def __call__(self, text: str) -> None:
+        """Note an event."""
+        line = f"{self._clock():.6f} {text}"
+        self.digest = zlib.crc32(line.encode(), self.digest)
+        self.events.append(line)
+
+
+@contextmanager
+def reported(seed: int, seconds: float, trace: Trace | None, again: Callable[[], object], option: str = "") -> Iterator[None]:
+    """Have a promise that breaks raise a SimulationError with the last events; ``again`` repeats a run, and traces it."""
+    try:
+        yield
+    except InvariantError as broken:
+        if trace is None:
+            again()
+            raise SimulationError(seed, seconds, f"{broken}, but not when it is traced", [], option) from broken
+        raise SimulationError(seed, seconds, str(broken), list(trace.events), option) from broken
+
+
+def scenario_of(seed: int) -> Scenario:
+    """Return what the run of a number is like: most are mixed, some go for one kind of trouble."""
+    return (mixed, mixed, mixed, mixed, mixed, elections, partitions, leases, memberships)[seed % 9](seed)
+
+
+def mixed(seed: int) -> Scenario:
+    """A bit of everything; each run leaves some kinds of faults out, so that others have more room."""
+    chance = random.Random(seed)
+    weights = {kind: 0.0 if chance.random() < 0.35 else getattr(Faults(), kind) for kind in FAULT_KINDS}
+    lease = chance.random() < 0.2
+    options = Options(
+        election_ticks=_ELECTION_TICKS,
+        pre_vote=chance.random() < 0.85,
+        check_quorum=lease or chance.random() < 0.85,
+        lease_ticks=_LEASE_TICKS if lease else 0,
+        append_max_bytes=chance.choice((200, 1000, 100_000)),
+        inflight_max_count=chance.choice((1, 4, 64)),
+        spared_max_bytes=1000 * (seed % 2),
+        chunk_bytes=1024,
+    )
+    faults = Faults(
+        every=chance.choice((1.0, 2.0, 4.0)),
+        jumps=not lease,
+        loss=chance.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
+        doubling=chance.choice((0.0, 0.1)),
+        stray=chance.choice((0.0, 0.05)),
+        **weights,
+    )
+    return Scenario(
+        voters=chance.choice(((1, 2, 3), (1, 2, 3), (1, 2, 3), (1, 2, 3, 4, 5))),
+        settings=_settings(options, chance.choice((600, 2000, 100_000)), chance.choice((0, 5, 50)), chance.choice((1024, 8192))),
+        faults=faults,
+        spare=_SPARE[: chance.randrange(4)],
+    )
+
+
+def elections(seed: int) -> Scenario:
+    """Leaders come and go: five nodes, slow disks, messages that come late, and nobody asks before a campaign."""
+    chance = random.Random(seed)
+    options = Options(
+        election_ticks=_ELECTION_TICKS,
+        pre_vote=False,
+        check_quorum=False,
+        append_max_bytes=1,
+        inflight_max_count=chance.choice((1, 4)),
+        chunk_bytes=1024,
+    )
+    faults = only(
+        every=0.7, crash=2.0, strike=2.0, isolate=2.0, slow=2.0, transfer=1.0, cut=1.0, loss=chance.choice((0.0, 0.2)), stray=0.3
+    )
+    return Scenario(voters=(1, 2, 3, 4, 5), settings=_settings(options, 100_000), faults=faults, jitter=chance.choice((0.02, 0.4)))
+
+
+def partitions(seed: int) -> Scenario:
+    """Leaders are cut off and do not know it, for nothing tells them; everybody is read from."""
+    chance = random.Random(seed)
+    options = Options(election_ticks=_ELECTION_TICKS, pre_vote=chance.random() < 0.5, check_quorum=False, chunk_bytes=1024)
+    faults = only(every=2.0, isolate=3.0, cut=1.0, pause=1.0, crash=1.5, transfer=0.5)
+    return Scenario(voters=(1, 2, 3), settings=_settings(options, 2000), faults=faults, think_seconds=0.4)
+
+
+def leases(seed: int) -> Scenario:
+    """Reads rest on leases while leaders are cut off, sleep and hand over."""
+    chance = random.Random(seed)
+    options = Options(election_ticks=_ELECTION_TICKS, lease_ticks=_LEASE_TICKS, chunk_bytes=1024)
+    faults = only(
+        every=1.0, isolate=2.0, pause=1.0, jump=0.5, transfer=3.0, jumps=False, loss=chance.choice((0.0, 0.3)), stray=0.05
+    )
+    return Scenario(voters=(1, 2, 3), settings=_settings(options, 2000), faults=faults, think_seconds=0.25)
+
+
+def memberships(seed: int) -> Scenario:
+    """Members change all the time, while leaders are cut off and die."""
+    chance = random.Random(seed)
+    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=1024, append_max_bytes=chance.choice((1, 100_000)))
+    faults = only(every=0.8, burst=0.5, members=4.0, isolate=1.5, cut=1.0, crash=1.0, strike=1.0, storm=0.3)
+    return Scenario(
+        voters=chance.choice(((1, 2, 3), (1, 2, 3, 4, 5))), settings=_settings(options, 600, keep=0), faults=faults, spare=_SPARE
+    )
+
+
+def snapshots(seed: int) -> Scenario:
+    """Nodes fall behind a log that is compacted all the time, and messages come twice or long after."""
+    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=100_000, spared_max_bytes=1000 * (seed % 2))
+    faults = only(every=0.7, isolate=3.0, crash=1.0, slow=1.0, doubling=0.3, stray=0.3)
+    return Scenario(voters=(1, 2, 3), settings=_settings(options, 600, keep=0), faults=faults)
+
+
+def _settings(options: Options, snapshot_after: int, keep: int = 5, segment_bytes: int = 8192) -> NodeSettings:
+    limits = ConsensusLimits(tick=_TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=_PATIENCE_SECONDS)
+    return NodeSettings(options=options, limits=limits, segment_bytes=segment_bytes)
+
+
+def only(**given: Any) -> Faults:
+    """Return faults of the given kinds alone; what is no kind is a field of `Faults` too."""
+    return Faults(**dict.fromkeys(FAULT_KINDS, 0.0) | given)
+
+
+def simulate(seed: int, seconds: float = 60.0, scenario: Scenario | None = None, *, traced: bool = False) -> Outcome:
+    """Run one simulation; its last seconds are calm, and all must be well then.
+
+    It lasts ``seconds`` of virtual time. By default the seed determines the scenario. ``traced`` records every event from the
+    beginning. Raises SimulationError if a promise is broken.
+    """
+    scenario = scenario or scenario_of(seed)
+    group = SimulatedGroup(seed, scenario.voters, scenario.settings)
+    trace = None
+    if traced:
+        trace = group.trace = group.network.trace = Trace(group.clock.seconds)
+    with reported(seed, seconds, trace, lambda: simulate(seed, seconds, scenario, traced=True)):
+        load = play(group, scenario, seconds)
+    terms = max(node.raft.term for node in group.nodes.values())
+    committed = len(group.invariants.committed) - 1
+    return Outcome(seed, load.answered, committed, terms, group.network.sent, trace.digest if trace else 0)
+
+
+def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLoad | None = None) -> CellLoad:
+    """Play a scenario on a group that was not started; return what the clients did.
+
+    It lasts ``seconds`` of virtual time. The last of them are calm, and all must be well then. Raises InvariantError if a promise
+    is broken.
+    """
+    load = load or CellLoad(group, scenario.clients, think_seconds=scenario.think_seconds)
+    nemesis = Nemesis(group, scenario.faults, scenario.spare)
+    group.network.jitter = scenario.jitter
+    group.start()
+    load.start()
+    nemesis.start()
+    group.run(seconds - _CALM_SECONDS)
+    nemesis.stop()
+    load.stop()
+    _settle(group, load)
+    return load
+
+
+def _settle(group: SimulatedGroup, load: CellLoad) -> None:
+    """Check that the group soon has a leader, answers everybody and has applied the same. Raises InvariantError if not."""
+    if not group.run_until(lambda: _is_settled(group.leader), _CALM_SECONDS):
+        group.invariants.broken(f"nobody leads {_CALM_SECONDS:g} s after everything was put right")
+    # Who was removed while it was cut off does not know, and without pre-vote disturbs the others for ever.
+    leading = group.leader
+    assert leading is not None
+    for node in list(group.nodes.values()):
+        if node.id not in leading.raft.configuration.members():
+            node.die("it was removed")
+    for _ in range(_ATTEMPTS):
+        group.run(_PATIENCE_SECONDS)
+        leader = group.leader
+        if leader is None:
+            continue
+        before = load.answered
+        load.ask(0, leader.id, CellOperation.SET, 0)
+        load.ask(1, leader.id, None, 0)
+        if group.run_until(lambda: load.answered >= before + 2, 2 * _PATIENCE_SECONDS):  # noqa: B023 - it is called here alone
+            break
+    else:
+        group.invariants.broken("a write and a read are not answered though everything was put right")
+    assert leader is not None
+    members = leader.raft.configuration.members()
+    nodes = [node for node in group.nodes.values() if node.alive and node.id in members]
+    if not group.run_until(lambda: len({(node.applied, node.digest) for node in nodes}) == 1, _CALM_SECONDS):
+        states = {node.id: (node.applied, node.digest) for node in nodes}
+        group.invariants.broken(f"the members do not converge though everything was put right: {states}")
+
+
+def _is_settled(leader: SimulatedNode | None) -> bool:
+    """Whether a node leads, and no change of members is under way."""
+    if leader is None:
+        return False
+    log = leader.raft.log
+    return leader.raft.promotable and not log.configuration.joint and log.configuration_index <= log.committed

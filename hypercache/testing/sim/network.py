@@ -1,0 +1,71 @@
+"""A network between nodes that loses, delays, reorders and doubles messages, and is cut as a test wishes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from hypercache.testing.sim.partitions import Ways
+from hypercache.wire.messages import Propose, ProposeResponse
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable
+
+    from hypercache.testing.sim.clock import HeapClock
+
+
+class Carried(Protocol):
+    """A message to a node."""
+
+    @property
+    def to(self) -> int:
+        """The receiver."""
+
+    @property
+    def message(self) -> object:
+        """What it is sent."""
+
+
+# A transport delivers these once at most: who proposes counts the copies that it sent.
+_ONCE: Final = frozenset({Propose, ProposeResponse})
+
+
+class SimulatedNetwork(Ways):
+    """The links between nodes; each message takes a way of its own, so that later ones overtake earlier ones."""
+
+    def __init__(self, clock: HeapClock, random: random.Random, deliver: Callable[[int, int, Any], None]) -> None:
+        super().__init__()
+        self.loss = 0.0  # how likely a message is lost
+        self.doubling = 0.0  # how likely it comes twice
+        self.delay = 0.001  # the shortest time on the way, seconds
+        self.jitter = 0.004  # how much longer it may be, seconds
+        self.stray = 0.0  # how likely a message takes ten times as long
+        # `sent`, `lost`: messages, counted.
+        self.sent = self.lost = 0
+        self.trace: Callable[[str], None] | None = None  # called with a sentence for what happens to a message; None for nobody
+        self._clock = clock  # the true time
+        self._chance = random.random
+        self._deliver = deliver  # called with sender, receiver and message
+
+    def send(self, sender: int, outbound: Carried) -> None:
+        """Carry a message, or lose it."""
+        self.sent += 1
+        chance = self._chance
+        if (self.cut and (sender, outbound.to) in self.cut) or (self.loss and chance() < self.loss):
+            self.lost += 1
+            if self.trace is not None:
+                self.trace(f"{sender} -> {outbound.to} lost: {outbound.message}")
+            return
+        if self.trace is not None:
+            self.trace(f"{sender} -> {outbound.to}: {outbound.message}")
+        delay = self.delay + chance() * self.jitter
+        if self.stray and chance() < self.stray:
+            delay *= 10
+        self._clock.schedule(delay, self._deliver, sender, outbound.to, outbound)
+        if self.doubling and chance() < self.doubling and type(outbound.message) not in _ONCE:
+            self._clock.schedule(delay + chance() * 10 * self.jitter, self._deliver, sender, outbound.to, outbound)
+
+    def heal(self) -> None:
+        """Let everything pass again, undisturbed."""
+        self.cut.clear()
+        self.loss = self.doubling = self.stray = 0.0

@@ -1,0 +1,38 @@
+"""Many simulations, on all cores."""
+
+from __future__ import annotations
+
+import multiprocessing
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+
+from twisted.logger import globalLogBeginner
+
+from hypercache.testing.raft.simulation import Outcome, SimulationError, simulate
+
+
+def run_seeds(
+    seeds: Iterable[int], seconds: float, jobs: int, run: Callable[[int, float], Outcome] = simulate
+) -> Iterator[Outcome | str]:
+    """Run simulations in processes of their own. Yields the outcome of each, in any order; a text describes a failure.
+
+    Each lasts ``seconds`` of virtual time. ``run`` runs one, and raises SimulationError if a promise is broken.
+    """
+    attempt = partial(_attempt, seconds=seconds, run=run)
+    if jobs == 1:
+        yield from map(attempt, seeds)
+        return
+    with multiprocessing.get_context("spawn").Pool(jobs, be_quiet) as pool:
+        yield from pool.imap_unordered(attempt, seeds, chunksize=8)
+
+
+def be_quiet() -> None:
+    """Keep the nodes' logs to themselves: that disks fail is no news here."""
+    globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
+
+
+def _attempt(seed: int, seconds: float, run: Callable[[int, float], Outcome]) -> Outcome | str:
+    try:
+        return run(seed, seconds)
+    except SimulationError as error:
+        return str(error)

@@ -1,0 +1,466 @@
+"""Values in Redis' own format (RDB), so that DUMP and RESTORE move them both ways.
+
+A dump is the type, the value, the version of the format (two bytes) and a checksum (eight), little endian.
+"""
+
+from __future__ import annotations
+
+import string
+import struct
+from itertools import chain
+from math import inf, nan
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from hypercache.errors import MalformedMessageError
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.hashes import Hash
+from hypercache.values.listpack import PackedError, listpack, read_intset, read_listpack, read_ziplist, read_zipmap
+from hypercache.values.lists import List
+from hypercache.values.registry import Encoded, decoded, encoded, type_of
+from hypercache.values.sets import Set
+from hypercache.values.sorted_sets import SortedSet
+from hypercache.values.streams import Consumer, Group, Node, Pending, Stream, by_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable, Sequence
+
+    from hypercache.values.streams import Id
+
+_Name = TypeVar("_Name", bytes, "Id")
+
+VERSION: Final = 10
+"""What Redis 7.0 writes."""
+
+VERSION_MAX: Final = 12
+_FOOTER: Final = struct.Struct("<HQ")
+_ID: Final = struct.Struct(">QQ")
+_MS: Final = struct.Struct("<q")
+_UNKNOWN: Final = (1 << 64) - 1
+_LIBRARY: Final = 245
+_PLAIN: Final = 1
+_PACKED: Final = 2
+_MODULE_STRING: Final = 5
+_MODULE_END: Final = 0
+
+
+def _module_id(name: str, version: int) -> int:
+    """Return what stands for a module's type: its name of nine letters, six bits each, and a version."""
+    number = 0
+    for letter in name:
+        number = number << 6 | _LETTERS.index(letter)
+    return number << 10 | version
+
+
+_LETTERS: Final = string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_"
+_MODULE: Final = _module_id("hypercach", 1)
+
+
+# Writing
+
+
+def _length(number: int) -> bytes:
+    if number < 1 << 6:
+        return bytes((number,))
+    if number < 1 << 14:
+        return (0x4000 | number).to_bytes(2, "big")
+    if number < 1 << 32:
+        return b"\x80" + number.to_bytes(4, "big")
+    return b"\x81" + number.to_bytes(8, "big")
+
+
+def _string(text: bytes) -> bytes:
+    return _length(len(text)) + text
+
+
+def _strings(texts: Sequence[bytes]) -> list[bytes]:
+    return [_string(text) for text in texts]
+
+
+def _written(value: Any) -> list[bytes]:
+    """Return a value in pieces, its type first."""
+    kind = type_of(value).values
+    if kind is List:
+        return [b"\x01", _length(len(value)), *_strings(value)]
+    if kind is Set:
+        return [b"\x02", _length(len(value)), *_strings(value)]
+    if kind is SortedSet:
+        pairs = [_string(member) + struct.pack("<d", score) for score, member in value.order]
+        return [b"\x05", _length(len(value)), *pairs]
+    if kind is ExpiringHash:
+        return [b"\x18", *_fields(value)]
+    if kind is Hash:
+        return [b"\x04", _length(len(value)), *_strings(list(chain.from_iterable(value.items())))]
+    if kind is Stream:
+        return [b"\x13", *_stream_parts(value)]
+    if kind is bytes:
+        return [b"\x00", _string(value)]
+    # A type of a plug-in's, as Redis has those of its modules.
+    return [b"\x07", _length(_MODULE), _length(_MODULE_STRING), _string(encoded(value)), _length(_MODULE_END)]
+
+
+def _fields(value: ExpiringHash) -> Iterable[bytes]:
+    """Return the first deadline, then each field behind its own, which counts from one millisecond before that."""
+    first = value.soonest
+    yield _MS.pack(first)
+    yield _length(len(value))
+    for field, text in value.items():
+        deadline = value.deadlines.get(field)
+        yield _length(deadline - first + 1 if deadline else 0)
+        yield _string(field)
+        yield _string(text)
+
+
+def _stream_parts(value: Stream) -> list[bytes]:
+    parts = [_length(len(value.nodes))]
+    for node in value.nodes:
+        parts += (_string(_ID.pack(*node.ids[0])), _string(_packed_node(node)))
+    for number in (len(value), *value.last_id, *value.first_id, *value.deleted_id, value.added, len(value.groups)):
+        parts.append(_length(number))
+    for name, group in by_name(value.groups):
+        parts.append(_string(name))
+        parts += [_length(number & _UNKNOWN) for number in (*group.last_id, group.entries_read, len(group.pending))]
+        for entry, pending in group.pending.items():
+            parts.append(_ID.pack(*entry) + _MS.pack(pending.time_ms) + _length(pending.count))
+        parts.append(_length(len(group.consumers)))
+        for consumer_name, consumer in by_name(group.consumers):
+            parts.append(_string(consumer_name) + _MS.pack(consumer.seen_ms) + _length(len(consumer.pending)))
+            parts += [_ID.pack(*entry) for entry in consumer.pending]
+    return parts
+
+
+def _packed_node(node: Node) -> bytes:
+    """Return entries as a listpack: the fields of the first, then each entry with what differs from it."""
+    fields, first = node.rows[0][::2], node.ids[0]
+    elements: list[bytes | int] = [len(node.ids), 0, len(fields), *fields, 0]
+    for entry, row in zip(node.ids, node.rows, strict=True):
+        same = row[::2] == fields
+        content: tuple[bytes | int, ...] = row[1::2] if same else (len(row) // 2, *row)
+        elements += (2 if same else 0, entry[0] - first[0], entry[1] - first[1], *content, len(content) + 3)
+    return listpack(elements)
+
+
+def dump(value: Any, checksum: Callable[[bytes], int]) -> bytes:
+    """Return a value as DUMP answers it; ``checksum`` returns the CRC-64 that Redis has."""
+    return _signed(_written(value), checksum)
+
+
+def dump_libraries(texts: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
+    """Return the texts of libraries of functions as FUNCTION DUMP answers them."""
+    return _signed([bytes((_LIBRARY,)) + _string(text) for text in texts], checksum)
+
+
+def _signed(pieces: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
+    data = b"".join(pieces) + VERSION.to_bytes(2, "little")
+    return data + checksum(data).to_bytes(8, "little")
+
+
+# Reading
+
+
+class _Reader:
+    """Reads one value."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.at = 0
+
+    def take(self, size: int) -> bytes:
+        end = self.at + size
+        if end > len(self._data):
+            raise PackedError("a value is cut short")
+        taken, self.at = self._data[self.at : end], end
+        return taken
+
+    def length(self) -> int:
+        """Return a length, or another number that is not below 0."""
+        number, special = self._length()
+        if special:
+            raise PackedError("there is no length where one should be")
+        return number
+
+    def _length(self) -> tuple[int, bool]:
+        first = self.take(1)[0]
+        kind = first >> 6
+        if kind == 0:
+            return first, False
+        if kind == 1:
+            return (first & 63) << 8 | self.take(1)[0], False
+        if kind == 3:
+            return first & 63, True
+        return int.from_bytes(self.take(4 if first == 0x80 else 8), "big"), False
+
+    def string(self) -> bytes:
+        """Return a string, which may be packed as a number or compressed."""
+        number, special = self._length()
+        if not special:
+            return self.take(number)
+        if number < 3:
+            return b"%d" % int.from_bytes(self.take(1 << number), "little", signed=True)
+        if number > 3:
+            raise PackedError("a string is packed in an unknown way")
+        size, whole = self.length(), self.length()
+        return _inflated(self.take(size), whole)
+
+    def strings(self, count: int) -> list[bytes]:
+        data, found = self._data, []
+        for _ in range(count):
+            # Most are short, and have their length in one byte.
+            begin = self.at + 1
+            end = begin + data[self.at]
+            if end - begin < 64 and end <= len(data):
+                found.append(data[begin:end])
+                self.at = end
+            else:
+                found.append(self.string())
+        return found
+
+    def id(self) -> Id:
+        """Return an id of 16 bytes."""
+        found: Id = _ID.unpack(self.take(_ID.size))
+        return found
+
+    def milliseconds(self) -> int:
+        found: int = _MS.unpack(self.take(_MS.size))[0]
+        return found
+
+
+def _inflated(data: bytes, size: int) -> bytes:
+    """Return what LZF has compressed."""
+    found = bytearray()
+    at = 0
+    while at < len(data):
+        control = data[at]
+        at += 1
+        if control < 32:
+            found += data[at : at + control + 1]
+            at += control + 1
+            continue
+        count = control >> 5
+        if count == 7:
+            count += data[at]
+            at += 1
+        back = (control & 31) << 8 | data[at]
+        at += 1
+        begin = len(found) - back - 1
+        if begin < 0:
+            raise PackedError("a compressed string refers to what is not there")
+        for place in range(begin, begin + count + 2):
+            found.append(found[place])
+        if len(found) > size:
+            break
+    if len(found) != size:
+        raise PackedError("a compressed string has another length")
+    return bytes(found)
+
+
+def _pairs(texts: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
+    if len(texts) % 2:
+        raise PackedError("a pair lacks its second half")
+    return zip(texts[::2], texts[1::2], strict=True)
+
+
+def _distinct(members: Sequence[bytes]) -> Sequence[bytes]:
+    """Return members, none of which is there twice."""
+    if len(set(members)) != len(members):
+        raise PackedError("a member is there twice")
+    return members
+
+
+def _hash(texts: Sequence[bytes]) -> Hash:
+    _distinct(texts[::2])
+    return Hash(_pairs(texts))
+
+
+def _scores(texts: Sequence[bytes]) -> SortedSet:
+    return _sorted_set([(member, float(score)) for member, score in _pairs(texts)])
+
+
+def _sorted_set(pairs: Sequence[tuple[bytes, float]]) -> SortedSet:
+    if any(score != score for _, score in pairs):
+        raise PackedError("a score is no number")
+    _distinct([member for member, _ in pairs])
+    return SortedSet(pairs)
+
+
+def _expiring(rows: Iterable[tuple[bytes, bytes, int]]) -> Hash:
+    """Return a hash of fields, values and deadlines, 0 for none."""
+    found = list(rows)
+    deadlines = {field: deadline for field, _, deadline in found if deadline}
+    pairs = [(field, text) for field, text, _ in found]
+    _distinct([field for field, _ in pairs])
+    return ExpiringHash(pairs, deadlines) if deadlines else Hash(pairs)
+
+
+def _timed_fields(reader: _Reader) -> Hash:
+    first = reader.milliseconds()
+    rows = []
+    for _ in range(reader.length()):
+        since = reader.length()
+        rows.append((reader.string(), reader.string(), since and first + since - 1))
+    return _expiring(rows)
+
+
+def _packed_timed_fields(reader: _Reader) -> Hash:
+    reader.milliseconds()
+    texts = read_listpack(reader.string())
+    return _expiring((field, text, int(deadline)) for field, text, deadline in zip(*[iter(texts)] * 3, strict=True))
+
+
+def _old_score(reader: _Reader) -> float:
+    size = reader.take(1)[0]
+    return {253: nan, 254: inf, 255: -inf}[size] if size > 252 else float(reader.take(size))
+
+
+def _quicklist(reader: _Reader, *, second: bool) -> List:
+    found: list[bytes] = []
+    for _ in range(reader.length()):
+        container = reader.length() if second else _PACKED
+        if container not in (_PLAIN, _PACKED):
+            raise PackedError("a part of a list is kept in an unknown way")
+        text = reader.string()
+        found += [text] if container == _PLAIN else read_listpack(text) if second else read_ziplist(text)
+    return List(found)
+
+
+def _stream(reader: _Reader, version: int) -> Stream:
+    """Read a stream; of its three versions each knows a little more."""
+    value = Stream()
+    rows: list[tuple[Id, tuple[bytes, ...]]] = []
+    nodes: list[Node] = []
+    for _ in range(reader.length()):
+        first: Id = _ID.unpack(reader.string())
+        entries = list(_entries(first, read_listpack(reader.string())))
+        rows += entries
+        if entries:
+            ids, content = [entry for entry, _ in entries], [row for _, row in entries]
+            nodes.append(Node(ids, content, len(ids), sum([sum(map(len, row)) for row in content])))
+    value.fill(nodes)
+    count = reader.length()
+    if count != len(value):
+        raise PackedError("a stream has another length")
+    value.last_id = max((reader.length(), reader.length()), value.top_id)
+    value.added = count
+    if version > 1:
+        reader.length(), reader.length()
+        value.deleted_id = reader.length(), reader.length()
+        value.added = reader.length()
+    for _ in range(reader.length()):
+        name = _new(reader.string(), value.groups)
+        last_id = reader.length(), reader.length()
+        read = reader.length() if version > 1 else value.place_of(last_id)
+        group = value.groups[name] = Group(last_id, -1 if read == _UNKNOWN else read)
+        pending: dict[Id, Pending] = {}
+        for _ in range(reader.length()):
+            entry = _new(reader.id(), pending)
+            pending[entry] = Pending(b"", reader.milliseconds(), reader.length())
+        for _ in range(reader.length()):
+            consumer = _new(reader.string(), group.consumers)
+            group.consumers[consumer] = Consumer(reader.milliseconds())
+            if version > 2:
+                reader.milliseconds()
+            for _ in range(reader.length()):
+                entry = reader.id()
+                group.deliver(entry, consumer, pending.pop(entry))
+        if pending:
+            raise PackedError("an entry is pending at nobody")
+    return value
+
+
+def _new(name: _Name, held: Container[_Name]) -> _Name:
+    if name in held:
+        raise PackedError("a stream has a group, a consumer or a delivery twice")
+    return name
+
+
+def _entries(first: Id, elements: list[bytes]) -> Iterable[tuple[Id, tuple[bytes, ...]]]:
+    count = int(elements[2])
+    fields = elements[3 : 3 + count]
+    at = 4 + count
+    while at < len(elements):
+        flags = int(elements[at])
+        entry = first[0] + int(elements[at + 1]), first[1] + int(elements[at + 2])
+        at += 3
+        if flags & 2:
+            row = tuple(chain.from_iterable(zip(fields, elements[at : at + count], strict=True)))
+            at += count
+        else:
+            size = 2 * int(elements[at])
+            row = tuple(elements[at + 1 : at + 1 + size])
+            at += 1 + size
+        at += 1
+        if not flags & 1:
+            yield entry, row
+
+
+def _of_plugin(reader: _Reader) -> Any:
+    if (reader.length(), reader.length()) != (_MODULE, _MODULE_STRING):
+        raise PackedError("it is of a module that is not here")
+    value = decoded(Encoded(reader.string()))
+    if reader.length() != _MODULE_END:
+        raise PackedError("there is more of it")
+    return value
+
+
+_READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
+    0: _Reader.string,
+    1: lambda reader: List(reader.strings(reader.length())),
+    2: lambda reader: Set(_distinct(reader.strings(reader.length()))),
+    3: lambda reader: _sorted_set([(reader.string(), _old_score(reader)) for _ in range(reader.length())]),
+    4: lambda reader: _hash(reader.strings(2 * reader.length())),
+    5: lambda reader: _sorted_set([(reader.string(), struct.unpack("<d", reader.take(8))[0]) for _ in range(reader.length())]),
+    7: _of_plugin,
+    9: lambda reader: _hash(read_zipmap(reader.string())),
+    10: lambda reader: List(read_ziplist(reader.string())),
+    11: lambda reader: Set(read_intset(reader.string())),
+    12: lambda reader: _scores(read_ziplist(reader.string())),
+    13: lambda reader: _hash(read_ziplist(reader.string())),
+    14: lambda reader: _quicklist(reader, second=False),
+    15: lambda reader: _stream(reader, 1),
+    16: lambda reader: _hash(read_listpack(reader.string())),
+    17: lambda reader: _scores(read_listpack(reader.string())),
+    18: lambda reader: _quicklist(reader, second=True),
+    19: lambda reader: _stream(reader, 2),
+    20: lambda reader: Set(_distinct(read_listpack(reader.string()))),
+    21: lambda reader: _stream(reader, 3),
+    24: _timed_fields,
+    25: _packed_timed_fields,
+}
+
+
+def has_deadlines(data: bytes) -> bool:
+    """Say whether a dump is that of a hash some of whose fields expire."""
+    return data[:1] in (b"\x18", b"\x19")
+
+
+def is_sound(data: bytes, checksum: Callable[[bytes], int]) -> bool:
+    """Say whether a dump has a version that can be read, and the right checksum."""
+    if len(data) < _FOOTER.size:
+        return False
+    version, expected = _FOOTER.unpack(data[-_FOOTER.size :])
+    return bool(version <= VERSION_MAX and expected == checksum(data[:-8]))
+
+
+def restore(data: bytes) -> Any:
+    """Return the value of a dump whose checksum is right. Raises MalformedMessageError for an unknown or damaged value."""
+    reader = _Reader(data[: -_FOOTER.size])
+    try:
+        value = _READERS[reader.take(1)[0]](reader)
+        if reader.at != len(data) - _FOOTER.size or (not value and type(value) is not bytes):
+            raise PackedError("there is something else, too, or nothing")
+    except (ValueError, KeyError, IndexError, struct.error) as fault:
+        raise MalformedMessageError(f"what should be a dumped value is damaged: {fault}") from None
+    return value
+
+
+def restore_libraries(data: bytes) -> list[bytes]:
+    """Return the libraries' texts in a dump whose checksum is right. Raises MalformedMessageError for anything else."""
+    reader = _Reader(data[: -_FOOTER.size])
+    texts = []
+    try:
+        while reader.at < len(data) - _FOOTER.size:
+            if reader.take(1)[0] != _LIBRARY:
+                raise MalformedMessageError("given type is not a function")
+            texts.append(reader.string())
+    except ValueError as fault:
+        raise MalformedMessageError("failed loading the given functions payload") from fault
+    return texts

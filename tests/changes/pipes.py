@@ -1,0 +1,202 @@
+"""Nodes without sockets: stores, feeds and appliers, joined by queues that a test moves on one by one."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from typing import TYPE_CHECKING
+
+from hypercache.changes.apply import Applier
+from hypercache.changes.journal import take_changes
+from hypercache.raft_stores.applier import Applier as Commands
+from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.stream.feed import Feed
+from hypercache.replication.sync.diff import compare, keys_of, known_records, summary
+from hypercache.store import Keyspace
+from hypercache.wire import Decoder
+from hypercache.wire.events import Event, Extended
+from hypercache.wire.header import EXTENDED_VERSION
+from hypercache.wire.messages import ReplicateData
+from hypercache.wire.parts import Payload, joined
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.store import Store
+    from hypercache.wire.messages import ReplicateResponse
+
+NOW_MS = 1_800_000_000_000
+
+
+def _failed(name: str, failure: Exception) -> None:
+    raise AssertionError(name) from failure
+
+
+replay = Replayer(_failed).replay
+commands = Commands(_failed, value_max_bytes=1 << 20)
+"""Runs a client's commands on a store."""
+
+
+def opened(payloads: Sequence[Payload]) -> list[Extended]:
+    """Return the requests that a feed made for an extended peer."""
+    decoder = Decoder()
+    events: list[Event] = []
+    for payload in map(joined, payloads):
+        decoder.open(EXTENDED_VERSION, ReplicateData.TYPE, payload, events)
+    found = [event for event in events if isinstance(event, Extended)]
+    assert len(found) == len(payloads)
+    return found
+
+
+class PureNode:
+    """The replicating part of a node."""
+
+    def __init__(self, origin: int, *, outbox: int = 1000) -> None:
+        self.origin = origin
+        self.now_ms = NOW_MS
+        self.keyspace = Keyspace(origin=origin, rng=random.Random(origin))
+        self.keyspace.advance(self.now_ms)
+        self.keyspace.start_journals(self._before_flush)
+        self.applier = Applier(self.keyspace)
+        self.applier.replay = replay
+        self.feeds: dict[int, Feed] = {}
+        self._outbox = outbox
+
+    def store(self) -> Store:
+        self.keyspace.advance(self.now_ms)
+        store = self.keyspace.by_name("default")
+        assert store is not None
+        return store
+
+    def link(self, peer: int, window: int = 4) -> None:
+        """Have a peer, which may know nothing, hear of everything from now on."""
+        self.drain()
+        self.feeds[peer] = Feed(extended=True, max_frame=1 << 20, window_count=window, outbox_max=self._outbox)
+        self.feeds[peer].overflowed = True
+
+    def drain(self) -> None:
+        for store in self.keyspace.all_stores():
+            changes = take_changes(store)
+            for feed in self.feeds.values():
+                feed.changed(store.name, *changes)
+
+    def _before_flush(self, store: Store) -> None:
+        self.drain()
+        # The floor is made right behind this, and looked up when it is sent.
+        for feed in self.feeds.values():
+            feed.flushed(store.name)
+
+    def forget(self) -> None:
+        """Start again without data."""
+        self.keyspace = Keyspace(origin=self.origin, rng=random.Random(self.origin))
+        self.keyspace.advance(self.now_ms)
+        self.keyspace.start_journals(self._before_flush)
+        self.applier = Applier(self.keyspace)
+        self.applier.replay = replay
+
+    def contents(self) -> dict[bytes, tuple[bytes, int, int]]:
+        store = self.store()
+        found = {}
+        for key in list(store.keys()):
+            record = store.record(key)
+            assert record is not None
+            found[key] = (record.value, record.deadline, record.stamp)
+        return found
+
+
+class Pipe:
+    """One direction of a link: messages wait to be applied, their answers to be taken."""
+
+    def __init__(self, source: PureNode, target: PureNode) -> None:
+        self.source = source
+        self.target = target
+        self.waiting: deque[Extended] = deque()
+        self.answers: deque[tuple[int, ReplicateResponse]] = deque()
+        self._next = 1
+
+    def level(self) -> None:
+        """Promise the target what it lacks, as an answer to what it says that it holds."""
+        feed = self.source.feeds[self.target.origin]
+        feed.overflowed = False
+        store, other = self.source.store(), self.target.store()
+        feed.tell_floors(self.source.keyspace.stores)
+        slots = {slot for each in (store, other) for slot in (*each.slots_in_use(), *each.tombstone_slots())}
+        owed = compare(summary(store, slots), known_records(other, slots), store.floor).owed
+
+        def sent(count: int, complete: bool) -> None:
+            feed.overflowed = feed.overflowed or not complete
+
+        feed.owe(Owed(store.name, keys_of(store, slots, owed), sent))
+
+    def produce(self) -> None:
+        self.source.drain()
+        feed = self.source.feeds[self.target.origin]
+        self.source.keyspace.advance(self.source.now_ms)
+        if feed.overflowed and not feed.has_beside:
+            self.level()
+        payloads = feed.produce(self.source.keyspace.stores, self.source.now_ms, self._next)
+        self._next += len(payloads)
+        self.waiting += opened(payloads)
+
+    def apply(self) -> None:
+        if self.waiting:
+            event = self.waiting.popleft()
+            answer = self.target.applier.apply(event.message, event.extension, self.target.now_ms, member=True)  # type: ignore[arg-type]
+            assert event.extension.exchange is not None
+            self.answers.append((event.extension.exchange, answer))
+
+    def answer(self) -> None:
+        if self.answers:
+            self.source.feeds[self.target.origin].answered(*self.answers.popleft(), self.source.now_ms)
+
+    def double(self) -> None:
+        """Have a message arrive once more, whose second answer nobody waits for."""
+        if self.waiting:
+            event = self.waiting[0]
+            self.target.applier.apply(event.message, event.extension, self.target.now_ms, member=True)  # type: ignore[arg-type]
+
+    def reorder(self) -> None:
+        """Have the first message that is on its way arrive last."""
+        self.waiting.rotate(-1)
+
+    def lose(self) -> None:
+        """Break the link: what is on its way is gone, and nobody knows what the target took of it. The feed stays."""
+        feed = self.source.feeds[self.target.origin]
+        unanswered = [event.extension.exchange for event in self.waiting] + [number for number, _ in self.answers]
+        self.waiting.clear()
+        self.answers.clear()
+        for number in unanswered:
+            assert number is not None
+            feed.answered(number, None, self.source.now_ms)
+        feed.unlinked()
+        feed.linked(restarted=False)
+        feed.tell_floors(self.source.keyspace.stores)
+
+    def restart(self) -> None:
+        """Have the target lose all it held; the source notices, and levels it."""
+        self.lose()
+        self.target.forget()
+        self.source.feeds[self.target.origin].linked(restarted=True)
+        self.source.feeds[self.target.origin].overflowed = True
+
+    @property
+    def is_in_sync(self) -> bool:
+        store = self.source.store()
+        return self.source.feeds[self.target.origin].is_in_sync and not store.dirty
+
+
+def settle(pipes: list[Pipe]) -> None:
+    """Move everything on until all pipes are in sync."""
+    for _ in range(10_000):
+        if all(pipe.is_in_sync for pipe in pipes):
+            return
+        for pipe in pipes:
+            pipe.produce()
+            while pipe.waiting:
+                pipe.apply()
+            while pipe.answers:
+                pipe.answer()
+        for node in {pipe.source.origin: pipe.source for pipe in pipes}.values():
+            node.now_ms += 1 if all(pipe.source.feeds[pipe.target.origin].retry_at_ms == 0 for pipe in pipes) else 250
+    raise AssertionError("the nodes did not get level")

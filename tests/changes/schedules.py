@@ -1,0 +1,130 @@
+"""Random schedules for nodes without sockets: writes, messages that come late or never, and links that break."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypothesis import strategies as st
+
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES
+from tests.changes.pipes import Pipe, PureNode, commands, settle
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.changes.merge import Arbiter
+
+KEYS = st.sampled_from([b"a", b"b", b"c"])
+COMMANDS = st.one_of(
+    st.tuples(st.just(b"SETBIT"), st.integers(0, 70_000).map(b"%d".__mod__), st.sampled_from([b"0", b"1"])),
+    st.tuples(st.just(b"SETRANGE"), st.integers(0, 9_000).map(b"%d".__mod__), st.binary(max_size=5)),
+    st.tuples(st.just(b"APPEND"), st.binary(max_size=5)),
+    st.tuples(st.just(b"BITFIELD"), st.just(b"INCRBY"), st.just(b"u8"), st.just(b"16"), st.integers(-300, 300).map(b"%d".__mod__)),
+)
+
+
+def steps(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
+    node = st.integers(0, nodes - 1)
+    pipe = st.integers(0, nodes * (nodes - 1) - 1)
+    return st.lists(
+        st.one_of(
+            st.tuples(st.just("put"), node, KEYS, st.integers(0, 99)),
+            st.tuples(st.just("put for a while"), node, KEYS, st.integers(5_000, 9_000)),
+            st.tuples(st.just("delete"), node, KEYS),
+            st.tuples(st.just("expire"), node, KEYS, st.integers(5_000, 9_000)),
+            st.tuples(st.just("persist"), node, KEYS),
+            st.tuples(st.just("flush"), node),
+            st.tuples(st.just("wait"), node),
+            *[
+                st.tuples(st.just(what), pipe)
+                for what in ("produce", "apply", "apply", "answer", "answer", "lose", "double", "reorder")
+            ],
+        ),
+        max_size=60,
+    )
+
+
+def changes_of_a_long_value(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
+    """Scripts that begin with one long value everywhere, and mostly change it a little."""
+    node = st.integers(0, nodes - 1)
+    pipes = nodes * (nodes - 1)
+    moves = [(what, number) for number in range(pipes) for what in ("produce", "apply", "answer")]
+    begun = [("put much", 0, b"a", 0), *moves, ("put much", 0, b"a", 1), *moves, *moves]
+    change = st.tuples(st.just("change"), st.just(0) | node, st.just(b"a"), COMMANDS)
+    pipe = st.integers(0, pipes - 1)
+    move = st.tuples(st.sampled_from(("produce", "apply", "apply", "answer", "answer", "double", "reorder")), pipe)
+    rare = st.one_of(
+        st.tuples(st.just("put much"), node, st.just(b"a"), st.integers(0, 99)),
+        st.tuples(st.just("put"), node, st.just(b"a"), st.integers(0, 99)),
+        st.tuples(st.just("delete"), node, st.just(b"a")),
+        st.tuples(st.just("expire"), node, st.just(b"a"), st.integers(5_000, 9_000)),
+        st.tuples(st.just("wait"), node),
+        st.tuples(st.just("lose"), pipe),
+    )
+    told = st.tuples(change, st.tuples(st.just("produce"), pipe))
+    parts = st.lists(st.one_of(told, told, st.tuples(change), st.tuples(move), st.tuples(move), st.tuples(rare)), max_size=40)
+    return parts.map(lambda script: [*begun, *(step for part in script for step in part)])
+
+
+def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
+    what, number, *arguments = step
+    if what in ("produce", "apply", "answer", "lose", "double", "reorder"):
+        getattr(pipes[number], what)()
+        if what == "lose":
+            # Both directions of a link break together.
+            for pipe in pipes:
+                if pipe.source is pipes[number].target and pipe.target is pipes[number].source:
+                    pipe.lose()
+        return
+    node = nodes[number]
+    store = node.store()
+    if what == "put":
+        store.put(arguments[0], b"%d" % arguments[1])
+    elif what == "put for a while":
+        store.put(arguments[0], b"mortal", store.now_ms + arguments[1])
+    elif what == "put much":
+        store.put(arguments[0], b"%d" % arguments[1] * AMENDED_VALUE_MIN_BYTES)
+    elif what == "change":
+        name, *rest = arguments[1]
+        (reply,) = commands.run(store, 2, [[name, arguments[0], *rest]])
+        assert not reply.startswith(b"-")
+    elif what == "delete":
+        store.delete(arguments[0])
+    elif what == "expire":
+        store.set_deadline(arguments[0], store.now_ms + arguments[1])
+    elif what == "persist":
+        store.set_deadline(arguments[0], 0)
+    elif what == "add":
+        # As a client does that reads, and writes what it has read with something more.
+        read = store.get(arguments[0])
+        store.put(arguments[0], b",".join([read, b"%d" % arguments[1]] if read else [b"%d" % arguments[1]]))
+    elif what == "flush":
+        store.flush()
+    else:
+        node.now_ms += 1
+
+
+def converge(
+    script: list[tuple[Any, ...]], count: int, *, outbox: int, arbiter: Callable[[int], Arbiter] | None = None
+) -> list[PureNode]:
+    """Run a script on nodes that are linked, settle them, and see that all hold the same.
+
+    Args:
+        script: the steps.
+        count: how many nodes.
+        outbox: how many keys wait for each peer.
+        arbiter: returns what decides on a node, by its number; None for stores without vectors.
+    """
+    nodes = [PureNode(origin, outbox=outbox) for origin in range(1, count + 1)]
+    for node in nodes:
+        node.store().arbiter = arbiter(node.origin) if arbiter is not None else None
+    pipes = [Pipe(one, other) for one in nodes for other in nodes if one is not other]
+    for pipe in pipes:
+        pipe.source.link(pipe.target.origin)
+    for step in script:
+        do(step, nodes, pipes)
+    settle(pipes)
+    first, *others = (node.contents() for node in nodes)
+    for contents in others:
+        assert contents == first
+    return nodes

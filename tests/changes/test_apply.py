@@ -1,0 +1,267 @@
+from __future__ import annotations
+
+import random
+from time import process_time
+
+import pytest
+
+from hypercache.changes.apply import Applier
+from hypercache.limits import STORES_MAX_COUNT
+from hypercache.replication.stream.feed import FLUSH_COMMAND
+from hypercache.store import Keyspace, Store
+from hypercache.wire import ErrorCode, Extension, More, Operation, Status
+from hypercache.wire.messages import QuorumRecord, ReplicateData, ReplicateResponse, SlotRecords
+from tests.changes.pipes import replay
+
+NOW_MS = 1_800_000_000_000
+OTHER = 9
+DONE = ReplicateResponse(Status.SUCCESS, 0)
+RETRY_LATER = ReplicateResponse(Status.RETRY_LATER, 0)
+
+
+def stamp(after_ms: int = 0, counter: int = 0) -> int:
+    return (NOW_MS + after_ms << 16 | counter) << 64 | OTHER
+
+
+class Target:
+    def __init__(self, *, replicating: bool = True) -> None:
+        self.keyspace = Keyspace(origin=5, rng=random.Random(5))
+        if replicating:
+            self.keyspace.start_journals(lambda store: None)
+        self.applier = Applier(self.keyspace)
+
+    @property
+    def store(self) -> Store:
+        store = self.keyspace.by_name("default")
+        assert store is not None
+        return store
+
+    def apply(
+        self,
+        operation: int,
+        key: bytes = b"k",
+        value: bytes = b"",
+        *,
+        ttl_ms: int = 0,
+        stamp: int = 0,
+        follows: int = 0,
+        member: bool = True,
+        store: str = "",
+        now_ms: int = NOW_MS,
+    ) -> ReplicateResponse:
+        message = ReplicateData(operation, ttl_ms * 1_000_000, store, key, value)
+        more = More(follows=follows) if follows else None
+        extension = Extension(stamp=stamp, more=more) if stamp else None
+        return self.applier.apply(message, extension, now_ms, member=member)
+
+
+def test_the_later_stamp_wins_in_whatever_order_they_come() -> None:
+    target = Target()
+    assert target.apply(Operation.SET, value=b"new", stamp=stamp(2)) == DONE
+    assert target.apply(Operation.SET, value=b"old", stamp=stamp(1)) == DONE
+    assert target.apply(Operation.DELETE, stamp=stamp(1, 5)) == DONE
+    assert target.store.get(b"k") == b"new"
+    assert target.apply(Operation.DELETE, stamp=stamp(3)) == DONE
+    assert target.apply(Operation.SET, value=b"late", stamp=stamp(2, 1)) == DONE
+    assert target.store.get(b"k") is None
+
+
+def test_the_deadline_counts_from_the_stamp_however_late_it_arrives() -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"v", ttl_ms=9_000, stamp=stamp(), now_ms=NOW_MS + 4_000)
+    assert target.store.deadline(b"k") == NOW_MS + 9_000
+    target.apply(Operation.SET, b"dead", b"v", ttl_ms=1_000, stamp=stamp(), now_ms=NOW_MS + 4_000)
+    assert target.store.get(b"dead") is None
+
+
+def test_without_a_stamp_the_deadline_counts_from_receipt() -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"v", ttl_ms=9_000, member=False)
+    assert target.store.deadline(b"k") == NOW_MS + 9_000
+    record = target.store.record(b"k")
+    assert record is not None
+    assert record.stamp & (1 << 64) - 1 == 5
+
+
+def test_an_expire_whose_predecessor_is_not_held_is_put_off_and_one_without_life_persists() -> None:
+    target = Target()
+    assert target.apply(Operation.EXPIRE, ttl_ms=5_000, stamp=stamp(2), follows=stamp(1)).status == Status.RETRY_LATER
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    assert target.apply(Operation.EXPIRE, ttl_ms=5_000, stamp=stamp(2), follows=stamp(1)) == DONE
+    assert target.store.deadline(b"k") == NOW_MS + 5_002
+    assert target.apply(Operation.EXPIRE, stamp=stamp(3), follows=stamp(2)) == DONE
+    assert target.store.deadline(b"k") == 0
+
+
+def test_a_stamp_too_far_ahead_is_put_off_counted_and_moves_no_clock() -> None:
+    target = Target()
+    assert target.apply(Operation.SET, value=b"v", stamp=stamp(60_001)).status == Status.RETRY_LATER
+    assert target.applier.skewed == 1
+    assert target.store.get(b"k") is None
+    assert target.store.next_stamp() >> 80 == NOW_MS
+    assert target.apply(Operation.SET, value=b"v", stamp=stamp(60_000)) == DONE
+    assert target.store.next_stamp() > stamp(60_000)
+
+
+@pytest.mark.parametrize("operation", [Operation.SET, Operation.DELETE, Operation.EXPIRE])
+@pytest.mark.parametrize("stamped", [False, True])
+def test_what_a_stranger_writes_goes_to_the_members_and_what_a_member_writes_does_not(operation: int, stamped: bool) -> None:
+    for member in (False, True):
+        target = Target()
+        target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+        target.apply(operation, value=b"v", ttl_ms=5_000, stamp=stamp(2) if stamped else 0, member=member)
+        assert (b"k" in (target.store.dirty or {})) is not member
+
+
+def test_a_flush_takes_what_is_at_or_under_its_stamp_and_comes_from_members_alone() -> None:
+    target = Target()
+    target.apply(Operation.SET, b"old", b"v", stamp=stamp(1))
+    target.apply(Operation.SET, b"new", b"v", stamp=stamp(3))
+    flush = (Operation.APPLY, b"", FLUSH_COMMAND)
+    assert target.apply(*flush, stamp=stamp(2), member=False) == ReplicateResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED)
+    assert target.store.get(b"old") == b"v"
+    assert target.apply(*flush, stamp=stamp(2)) == DONE
+    assert target.apply(Operation.SET, b"late", b"v", stamp=stamp(2)) == DONE
+    assert list(target.store.keys()) == [b"new"]
+
+
+def test_a_journaled_key_that_a_flush_took_is_not_told_as_a_deletion() -> None:
+    target = Target()
+    target.keyspace.advance(NOW_MS)
+    target.store.put(b"k", b"v")
+    target.apply(Operation.APPLY, b"", FLUSH_COMMAND, stamp=stamp(1))
+    assert target.store.dirty == {}
+
+
+def test_a_value_that_arrives_after_a_noted_change_of_deadline_has_the_whole_told() -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    target.store.set_deadline(b"k", NOW_MS + 9_000)
+    assert target.store.dirty == {b"k": stamp(1)}
+    target.apply(Operation.SET, value=b"other", stamp=stamp(9))
+    assert target.store.dirty == {b"k": 0}
+
+
+@pytest.mark.parametrize(("operation", "value"), [(0, b""), (4, b"*1\r\n$8\r\nFLUSHALL\r\n"), (5, b""), (255, b"")])
+@pytest.mark.parametrize("stamped", [0, 1])
+def test_what_is_not_understood_is_refused_with_the_low_byte_of_malformed(operation: int, value: bytes, stamped: int) -> None:
+    answer = Target().apply(operation, value=value, stamp=stamped and stamp())
+    assert answer == ReplicateResponse(Status.ERROR, ErrorCode.MALFORMED_MESSAGE & 0xFF)
+
+
+def test_stores_are_made_on_demand_up_to_a_bound() -> None:
+    target = Target()
+    for number in range(STORES_MAX_COUNT + 5):
+        answer = target.apply(Operation.SET, value=b"v", store=f"s{number}", member=False)
+        assert (answer == DONE) == (number < STORES_MAX_COUNT - 1)
+    assert len(target.keyspace.all_stores()) == STORES_MAX_COUNT
+
+
+def test_what_members_tell_of_a_store_that_waits_for_its_definition_is_put_off_until_that_is_there() -> None:
+    target = Target()
+    keyspace = target.keyspace
+    keyspace.begin_filling(None)
+    kept = keyspace.fill("books")
+    assert kept is not None
+    kept.apply_put(b"kept", b"v", 0, stamp(-9))
+    keyspace.end_filling()
+    records = SlotRecords("books", (QuorumRecord(0, stamp() >> 64, OTHER, 0, b"k", b"v"),))
+    for _ in range(2):
+        assert target.apply(Operation.SET, value=b"v", stamp=stamp(), store="books") == RETRY_LATER
+        assert target.applier.apply_records(records, NOW_MS) == RETRY_LATER
+    keyspace.define("books", maxmemory=0, policy=keyspace.policy, ttl_ms=0)
+    assert target.apply(Operation.SET, value=b"v", stamp=stamp(), store="books") == DONE
+    assert set(keyspace.stores["books"].keys()) == {b"kept", b"k"}
+
+
+def test_a_full_node_that_may_not_evict_puts_off_what_needs_memory_and_takes_deletions() -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    target.keyspace.maxmemory = 1
+    # The code says why: its primary makes room.
+    full = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
+    assert target.apply(Operation.SET, b"l", b"v", stamp=stamp(1)) == full
+    record = QuorumRecord(0, stamp(1) >> 64, OTHER, 0, b"l", b"v")
+    assert target.applier.apply_records(SlotRecords("", (record,)), NOW_MS) == full
+    assert target.apply(Operation.DELETE, stamp=stamp(2)) == DONE
+
+
+def test_the_answer_of_success_is_one_object() -> None:
+    target = Target()
+    assert target.apply(Operation.SET, b"a") is target.apply(Operation.SET, b"b", member=False)
+
+
+@pytest.mark.trial
+def test_applying_a_plain_set_costs_a_few_microseconds_at_most() -> None:
+    applier = Target(replicating=False).applier
+    messages = [ReplicateData(Operation.SET, 0, "", b"key:%d" % number, b"x" * 64) for number in range(20_000)]
+
+    def seconds() -> float:
+        start = process_time()
+        for message in messages:
+            applier.apply(message, None, NOW_MS, member=False)
+        return process_time() - start
+
+    assert min(seconds() for _ in range(5)) / len(messages) < 10e-6
+
+
+def test_an_older_change_of_an_async_store_is_taken_for_done() -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"later", stamp=stamp(9))
+    assert target.apply(Operation.SET, value=b"v", stamp=stamp(5)) == DONE
+    assert target.store.peek(b"k") == b"later"
+
+
+APPEND = b"*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n$1\r\nx\r\n"
+
+
+def test_a_command_changes_what_it_follows_once_and_nothing_else() -> None:
+    target = Target()
+    target.applier.replay = replay
+    later = ReplicateResponse(Status.RETRY_LATER, 0)
+
+    def amend(ttl_ms: int = 0) -> ReplicateResponse:
+        return target.apply(Operation.APPLY, value=APPEND, stamp=stamp(2), follows=stamp(1), ttl_ms=ttl_ms)
+
+    assert amend() == later, "there is nothing"
+    target.apply(Operation.SET, value=b"old", stamp=stamp(0))
+    assert amend() == later, "it is another value"
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    assert amend(9_000) == DONE
+    assert amend() == DONE
+    assert (target.store.get(b"k"), target.store.deadline(b"k")) == (b"vx", NOW_MS + 2 + 9_000)
+    target.apply(Operation.DELETE, stamp=stamp(3))
+    assert amend() == DONE
+    assert target.store.get(b"k") is None
+
+
+@pytest.mark.parametrize(
+    "value", [b"junk", APPEND[:-3], b"*1\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"]
+)
+def test_commands_that_make_no_value_are_not_taken(value: bytes) -> None:
+    target = Target()
+    target.applier.replay = replay
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    assert target.apply(Operation.APPLY, value=value, stamp=stamp(2), follows=stamp(1)).status == Status.RETRY_LATER
+    assert target.store.get(b"k") == b"v"
+
+
+def test_strangers_have_no_commands_run() -> None:
+    target = Target()
+    target.applier.replay = replay
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    answer = target.apply(Operation.APPLY, value=APPEND, stamp=stamp(2), follows=stamp(1), member=False)
+    assert answer.error_code == ErrorCode.NOT_AUTHORIZED
+
+
+def test_a_request_about_many_keys_is_taken_of_members_and_none_that_makes_no_sense() -> None:
+    target = Target()
+    target.store.put(b"mine", b"later")
+    records = [QuorumRecord(0, stamp(number) >> 64, OTHER, 0, b"%d" % number, b"v") for number in range(9)]
+    value = SlotRecords("default", (*records, QuorumRecord(0, 0, OTHER, 0, b"mine", b"old"))).encode_payload()
+    assert target.apply(Operation.RECORDS, b"", value, member=False).status == Status.RETRY_LATER
+    assert len(target.store) == 1
+    assert target.apply(Operation.RECORDS, b"", value[:-1]).status == Status.ERROR
+    assert target.apply(Operation.RECORDS, b"", value) == DONE
+    assert len(target.store) == 10
+    assert target.store.peek(b"mine") == b"later"

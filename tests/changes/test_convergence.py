@@ -1,0 +1,124 @@
+"""Whatever happens in whatever order, nodes that are linked in the end hold the same."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from hypercache.resp.replies import bulks
+from hypercache.slots import SLOTS
+from hypercache.wire.messages import ReplicateData
+from tests.changes.pipes import NOW_MS, Pipe, PureNode, commands, settle
+from tests.changes.schedules import changes_of_a_long_value, converge, steps
+
+MOVES = ("write", "write", "produce", "apply", "answer", "lose", "double", "reorder")
+
+
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps(2))
+def test_two_nodes_converge_after_any_operations_and_any_lost_links(script: list[tuple[Any, ...]]) -> None:
+    converge(script, 2, outbox=1000)
+
+
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps(3))
+def test_three_nodes_converge_though_each_hears_of_a_key_over_two_links(script: list[tuple[Any, ...]]) -> None:
+    converge(script, 3, outbox=1000)
+
+
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps(2))
+def test_nodes_converge_though_an_outbox_of_two_keys_overflows(script: list[tuple[Any, ...]]) -> None:
+    converge(script, 2, outbox=2)
+
+
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(st.integers(2, 3).flatmap(lambda nodes: st.tuples(st.just(nodes), changes_of_a_long_value(nodes))))
+def test_a_long_value_ends_alike_though_the_commands_that_change_it_are_lost_doubled_and_reordered(
+    schedule: tuple[int, list[tuple[Any, ...]]],
+) -> None:
+    nodes, script = schedule
+    converge(script, nodes, outbox=1000)
+
+
+def test_fields_of_a_long_hash_that_expire_are_told_as_commands_and_end_alike() -> None:
+    nodes = [PureNode(1), PureNode(2)]
+    pipe = Pipe(*nodes)
+    store, copy = (node.store() for node in nodes)
+    store.owned, copy.owned = bytearray(b"\1") * SLOTS, bytearray(SLOTS)
+    nodes[0].link(2)
+    fields = [text for number in range(2000) for text in (b"f%d" % number, b"value")]
+    for command in ([b"HSET", b"h", *fields], [b"HPEXPIREAT", b"h", b"%d" % (NOW_MS + 5000), b"FIELDS", b"2", b"f1", b"f2"]):
+        commands.run(store, 2, [command])
+        settle([pipe])
+    assert copy.soonest == NOW_MS + 5000
+    for node in nodes:
+        node.now_ms += 6000
+    nodes[1].store().tend(lambda: False)
+    nodes[0].store().tend(lambda: False)
+    commands.run(store, 2, [[b"HINCRBY", b"h", b"f1", b"1"]])
+    pipe.produce()
+    (event,) = pipe.waiting
+    assert isinstance(event.message, ReplicateData)
+    told = ([b"HDEL", b"h", b"f1", b"f2"], [b"HINCRBY", b"h", b"f1", b"1"])
+    assert event.message.value == b"".join(map(bulks, told))
+    settle([pipe])
+    assert nodes[0].contents() == nodes[1].contents()
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_a_concurrent_expire_and_set_end_alike_on_both(first: int) -> None:
+    nodes = converge([("put", 0, b"a", 1)], 2, outbox=1000)
+    pipes = [Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])]
+    nodes[first].now_ms += 5
+    nodes[0].store().set_deadline(b"a", nodes[0].now_ms + 9_000)
+    nodes[1].store().put(b"a", b"new")
+    settle(pipes)
+    assert nodes[0].contents() == nodes[1].contents()
+
+
+def test_an_expire_that_waits_while_a_later_value_arrives_does_not_pass_for_that_value() -> None:
+    """The first node's change of deadline follows a value that another node has replaced meanwhile."""
+    converge(
+        [
+            ("put", 0, b"a", 1),
+            *[(what, number) for _ in range(3) for number in range(6) for what in ("produce", "apply", "answer")],
+            ("expire", 0, b"a", 5_000),
+            ("wait", 1),
+            ("put", 1, b"a", 2),
+            *[(what, number) for number in (2, 3) for what in ("produce", "apply")],
+            ("expire", 0, b"a", 6_000),
+            *[(what, number) for number in (0, 1) for what in ("produce", "apply", "answer")],
+        ],
+        3,
+        outbox=1000,
+    )
+
+
+def test_a_key_that_was_deleted_while_the_link_was_down_does_not_come_back() -> None:
+    nodes = converge([("put", 0, b"a", 1)], 2, outbox=1000)
+    nodes[0].store().delete(b"a")
+    pipes = [Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])]
+    for pipe in pipes:
+        pipe.lose()
+    settle(pipes)
+    assert nodes[0].contents() == nodes[1].contents() == {}
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.lists(st.tuples(st.sampled_from(MOVES), st.integers(0, 30))))
+def test_many_keys_at_once_end_alike_whatever_becomes_of_their_messages(script: list[tuple[str, int]]) -> None:
+    nodes = converge([], 2, outbox=1000)
+    pipe, back = Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])
+    for what, number in script:
+        if what == "write":
+            for key in range(number, number + 12):
+                nodes[number % 2].store().put(b"%d" % key, b"%d" % number)
+            nodes[number % 2].store().delete(b"%d" % number)
+        else:
+            getattr(pipe if number % 3 else back, what)()
+    settle([pipe, back])
+    assert nodes[0].contents() == nodes[1].contents()

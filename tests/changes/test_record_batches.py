@@ -1,0 +1,198 @@
+"""Records of several keys in one message: compiled code writes and takes what Python does."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from hypercache.changes import apply
+from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
+from hypercache.changes.outbox import Change
+from hypercache.changes.record_batches import take_records, tell_in_python, tell_keys, tell_records
+from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
+from hypercache.changes.stamps import make_stamp
+from hypercache.core import COMPILED
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.store import Keyspace
+from hypercache.values import Encoded, encoded, type_of
+from hypercache.values.hashes import Hash
+from hypercache.wire import Operation
+from hypercache.wire.messages import ReplicateData, SlotRecords
+
+NOW_MS = 1_800_000_000_000
+WHOLE = Change(0, 1, 0)
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason="there is no compiled core")
+
+
+def keyspace(origin: int) -> Keyspace:
+    made = Keyspace(origin=origin, rng=random.Random(origin))
+    made.advance(NOW_MS)
+    made.start_journals(lambda store: None, received=True)
+    return made
+
+
+def store_of(made: Keyspace) -> Any:
+    return made.by_name("default")
+
+
+def fields(count: int) -> Any:
+    value = Hash()
+    for number in range(count):
+        value[b"f%d" % number] = b"v"
+    return value
+
+
+def applied(target: Keyspace, told: bytes) -> Any:
+    message = ReplicateData(int(Operation.RECORDS), 0, "default", b"", told)
+    return Applier(target).apply(message, None, NOW_MS, member=True)
+
+
+def contents(store: Any) -> dict[bytes, Any]:
+    keys = [key for slot in range(16384) for key in store.slot_keys(slot)]
+    return {
+        key: (
+            store.record(key) and store.record(key).value,
+            store.record(key) and store.record(key).deadline,
+            store.table.stamp_of(key),
+            store.tombstone(key),
+        )
+        for key in keys
+    }
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_both_tell_the_same_of_any_keys(seed: int) -> None:
+    rng = random.Random(seed)
+    source = keyspace(5)
+    store = store_of(source)
+    keys = []
+    for number in range(200):
+        key = b"%d" % number
+        kind = rng.randrange(7)
+        if kind < 3:
+            store.put(key, rng.randbytes(rng.choice((0, 10, 1000))), rng.choice((0, NOW_MS + 1000)))
+        elif kind == 3:
+            store.put(key, fields(rng.choice((1, 5))))
+        elif kind == 4:
+            store.put(key, bytes(AMENDED_VALUE_MIN_BYTES * 2))
+        elif kind == 5:
+            store.apply_put(key, b"of another", 0, make_stamp(NOW_MS, 7, number))
+        else:
+            store.put(key, b"gone")
+            store.delete(key)
+        if rng.random() < 0.05:
+            # Nobody remembers it.
+            key = b"unheard of:%d" % number
+        keys.append((key, Change(9, 9, 0) if rng.random() < 0.1 else WHOLE))
+    source.advance(NOW_MS + rng.choice((0, 2000)))
+    acknowledged = {("default", b"3"), ("default", b"4")}
+    at = 0
+    while at < len(keys):
+        told = tell_records(store, keys, at, acknowledged)
+        assert told[0] == tell_in_python(store, keys, at, acknowledged)[0]
+        assert told[1:] == tell_in_python(store, keys, at, acknowledged)[1:]
+        at = told[3]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_both_tell_the_same_of_keys_whose_whole_is_wanted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(seed)
+    store = store_of(keyspace(5))
+    keys = [b"%d" % number for number in range(300)]
+    for key in keys:
+        # Some are long, and some are not there.
+        if rng.random() < 0.9:
+            store.put(key, bytes(rng.choice((10, 100, 2 * AMENDED_VALUE_MIN_BYTES))))
+    at = 0
+    while at < len(keys):
+        told = tell_keys(store, keys, at, WHOLE)
+        with monkeypatch.context() as without:
+            without.setattr("hypercache.changes.record_batches.COMPILED", False)
+            assert tell_keys(store, keys, at, WHOLE) == told
+        assert sorted(told[1] + told[2]) == sorted(keys[at : told[3]])
+        at = told[3]
+
+
+def test_a_message_ends_when_it_is_long() -> None:
+    source = keyspace(5)
+    store = store_of(source)
+    keys = [(b"%d" % number, WHOLE) for number in range(100)]
+    for key, _ in keys:
+        store.put(key, bytes(AMENDED_VALUE_MIN_BYTES - 1))
+    told, run, alone, at = tell_records(store, keys, 0, ())
+    assert REPLICATION_RUN_BYTES <= len(told) < REPLICATION_RUN_BYTES + 2 * AMENDED_VALUE_MIN_BYTES
+    assert (run, alone) == (keys[:at], [])
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_both_take_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(seed)
+    compiled, plain = keyspace(5), keyspace(5)
+    for target in (compiled, plain):
+        store = store_of(target)
+        for number in range(0, 60, 2):
+            store.apply_put(b"%d" % number, b"before", 0, make_stamp(NOW_MS, 6, number % 5))
+        for number in range(1, 60, 4):
+            store.apply_delete(b"%d" % number, make_stamp(NOW_MS, 6, 3))
+        store.received.clear()
+    records = []
+    for number in range(80):
+        stamp = make_stamp(NOW_MS - rng.choice((0, 1)), rng.choice((5, 6, 7)), rng.randrange(6))
+        deadline = rng.choice((0, 0, NOW_MS + 9, NOW_MS - 9))
+        value = encoded(fields(3)) if number % 7 == 0 else b"after"
+        kind = rng.choice((RECORD, RECORD, RECORD, RECORD, TOMBSTONE, EVICTED))
+        records.append(entry(kind, b"%d" % rng.randrange(70), stamp, 0 if kind else deadline, b"" if kind else value))
+    # Some messages are longer than what is looked for at once.
+    size = 10 if seed % 2 else 70
+    for at in range(0, 80, size):
+        told = SlotRecords("default", tuple(records[at : at + size])).encode_payload()
+        assert applied(compiled, told) is DONE
+        with monkeypatch.context() as without:
+            without.setattr(apply, "take_records", lambda *_: 0)
+            assert applied(plain, told) is DONE
+    assert contents(store_of(compiled)) == contents(store_of(plain))
+    assert store_of(compiled).received == store_of(plain).received
+    assert store_of(compiled).stamp == store_of(plain).stamp
+
+
+def test_a_change_of_deadline_that_was_to_be_told_is_told_whole_when_a_later_record_comes() -> None:
+    target = keyspace(5)
+    store = store_of(target)
+    store.apply_put(b"k", b"1", 0, make_stamp(NOW_MS, 6))
+    store.dirty.clear()
+    store.set_deadline(b"k", NOW_MS + 5000)
+    assert store.dirty[b"k"]
+    told = SlotRecords("default", (entry(RECORD, b"k", make_stamp(NOW_MS + 1, 6), 0, b"2"),)).encode_payload()
+    assert applied(target, told) is DONE
+    assert store.dirty == {b"k": 0}
+
+
+def test_a_stamp_that_is_too_far_ahead_and_a_full_store_stop_it_where_they_stand() -> None:
+    target = keyspace(5)
+    store = store_of(target)
+    records = [entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6, number), 0, b"v") for number in range(3)]
+    ahead = entry(RECORD, b"ahead", make_stamp(NOW_MS + 3_600_000, 6), 0, b"v")
+    assert applied(target, SlotRecords("default", (records[0], ahead, records[1])).encode_payload()) is RETRY_LATER
+    assert [store.peek(b"%d" % number) for number in range(2)] == [b"v", None]
+    target.maxmemory = 1
+    assert applied(target, SlotRecords("default", (records[2],)).encode_payload()) is FULL
+    assert store.peek(b"2") is None
+
+
+def test_what_is_cut_short_is_refused_whole() -> None:
+    target = keyspace(5)
+    store = store_of(target)
+    records = tuple(entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6), 0, b"value") for number in range(3))
+    told = SlotRecords("default", records).encode_payload()
+    for end in range(len(told)):
+        assert take_records(store, told[:end], NOW_MS, None) == 0
+        if end > 5:
+            assert applied(target, told[:end]) is REFUSED
+    for at in range(12, len(told), 5):
+        # Whatever the lengths say, nothing behind the end is read.
+        take_records(store, told[:at] + b"\xff\xff\xff\xff" + told[at + 4 :], NOW_MS, None)
+    assert type(encoded(fields(1))) is Encoded
+    assert type_of(fields(1)).parts is None or store.count <= 4

@@ -1,0 +1,117 @@
+"""What a client makes of what a server tells of its commands is what the server does."""
+
+import pytest
+from hiredis import Reader
+
+from hypercache.client.command_info import Rules
+from hypercache.resp import built_in_commands
+from hypercache.resp.commands.server.command import command_info
+from hypercache.resp.placement import key_places, only_slot
+from hypercache.resp.replies import array
+
+TABLE = built_in_commands()
+
+
+@pytest.fixture(scope="module")
+def rules():
+    reader = Reader()
+    reader.feed(array([command_info(3, entry) for entry in TABLE.commands.values()]))
+    rules = Rules()
+    rules.learn(reader.gets())
+    return rules
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET a",
+        "get a",
+        "Get a",
+        "MGET a b {a}",
+        "DEL {a}1 {a}2",
+        "MSET a 1 b 2",
+        "DBSIZE",
+        "PING",
+        "EVAL script 2 {a}1 {a}2 b",
+        "EVAL script 0 a",
+        "EVAL script nothing a",
+        "XREAD COUNT 2 STREAMS {a}1 {a}2 0 0",
+        "XREADGROUP GROUP streams me STREAMS a 0",
+        "ZUNIONSTORE {a}1 2 {a}2 {a}3 WEIGHTS 1 2",
+        "ZUNION 1 a",
+        "LMPOP 2 a b LEFT",
+        "BLMPOP 0 1 a LEFT",
+        "BLPOP {a}1 {a}2 0",
+        "BITOP AND {a}1 {a}2 {a}3",
+        "OBJECT ENCODING a",
+        "object help",
+        "XGROUP CREATE a g 0",
+        "XINFO STREAM a",
+        "MEMORY USAGE a",
+        "GETRANGE a 0 1",
+        "GET",
+        "PUBLISH news a",
+        "SCRIPT LOAD x",
+    ],
+)
+def test_keys_are_found_where_the_server_finds_them(rules, line):
+    request = line.encode().split()
+    entry = TABLE.resolve(request)
+    rule = rules.find(request)
+    assert rule.is_read == ("readonly" in entry.flags)
+    if len(request) > 1:
+        assert rule.keys_of(request) == [request[place] for place in key_places(entry, request)]
+        assert rule.slot_of(request) == only_slot(entry, request)
+
+
+def test_the_only_key_of_every_command_is_known(rules):
+    for name, entry in TABLE.commands.items():
+        if entry.only_key and not name.startswith("sort"):
+            assert rules.by_spelling[name].key == entry.only_key, name
+
+
+@pytest.mark.parametrize(
+    ("line", "seconds"),
+    [
+        ("BLPOP a 5", 5),
+        ("BLPOP a 0", 0),
+        ("BLPOP a soon", None),
+        ("BZMPOP 1.5 1 a MIN", 1.5),
+        ("XREAD STREAMS block 0", None),
+        ("XREAD BLOCK 1500 STREAMS a $", 1.5),
+        ("XREAD BLOCK", None),
+        ("WAIT 1 500", 0.5),
+        ("LPOP a", None),
+    ],
+)
+def test_how_long_a_command_waits(rules, line, seconds):
+    request = line.encode().split()
+    assert rules.find(request).seconds_of(request) == seconds
+
+
+@pytest.mark.parametrize(
+    ("line", "may"),
+    [
+        ("GET a", True),
+        ("SET a 1", True),
+        ("SET a 1 EX 5", True),
+        ("SET a 1 nx", False),
+        ("SET a 1 GET", False),
+        ("SET GET NX", True),
+        ("MSET a 1", True),
+        ("INCR a", False),
+        ("DEL a", False),
+        ("MODULE.OWN a", False),
+    ],
+)
+def test_what_may_run_twice(rules, line, may):
+    request = line.encode().split()
+    assert rules.find(request).may_repeat(request, writes=True) == may
+    assert rules.find(request).may_repeat(request, writes=False) == (may and request[0] == b"GET")
+
+
+def test_commands_of_redis_6_are_told_without_specifications():
+    rules = Rules()
+    rules.learn([[b"xread", -4, [b"movablekeys"], 1, 1, 1, [b"@read"]], [b"lrange", 4, [b"readonly"], 1, 1, 1, [b"@read"]]])
+    assert rules.find([b"XREAD", b"STREAMS", b"a", b"0"]).slot_of([b"XREAD", b"STREAMS", b"a", b"0"]) == -1
+    assert rules.by_spelling["LRANGE"].key == 1

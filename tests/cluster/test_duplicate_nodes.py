@@ -1,0 +1,72 @@
+"""Two processes on copies of one data directory are one node to the others: one stays, the other hears of it."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING, Any
+
+from hypercache.limits import LINK_SILENCE_SECONDS
+from tests.cluster.test_consensus import cluster
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network, Node
+
+
+def copied(net: Network, node: Node, **options: Any) -> Node:
+    """Start another node on a copy of what a node has on its disk, as on another machine."""
+    kept = net.directory / "copy9"
+    shutil.copytree(net.directory / f"node{node.number}", kept)
+    (kept / "lock").unlink()
+    return net.node(9, directory="copy9", agrees=True, **options)
+
+
+def test_a_copy_hears_of_its_original_and_disturbs_nobody(net: Network, log_lines: list[str]) -> None:
+    one, two, three = cluster(net, 3)
+    links = [other.membership.link_to(two.identity.node_id) for other in (one, three)]
+    copy = copied(net, two, join=(one,))
+    net.until(lambda: copy.identity.rival, 1)
+    net.run(3)
+    assert not two.identity.rival
+    assert copy.linked() == set()
+    assert [other.membership.link_to(two.identity.node_id) for other in (one, three)] == links
+    assert len([line for line in log_lines if f"another process runs as node {two.identity.node_id}" in line]) == 1
+
+
+def test_a_copy_of_one_of_two_nodes_takes_no_majority_away(net: Network) -> None:
+    one, two = cluster(net, 2)
+    copy = copied(net, two, join=(one,))
+    net.until(lambda: copy.identity.rival, 1)
+    net.run(3)
+    assert (one.linked(), two.linked()) == ({two.identity.node_id}, {one.identity.node_id})
+    assert one.control.leader == two.control.leader != 0
+
+
+def test_where_nobody_else_knows_the_node_the_later_start_is_the_copy(net: Network) -> None:
+    one = net.node(1, agrees=True)
+    net.until(lambda: one.agreed.members)
+    one.kill()
+    # Each is told to join the other.
+    one = net.node(1, agrees=True, join=("10.0.0.9:7379",))
+    copy = copied(net, one, join=(one,))
+    net.until(lambda: copy.identity.rival, 3)
+    net.run(3)
+    assert not one.identity.rival
+
+
+def test_a_node_that_starts_again_elsewhere_is_itself_at_once(net: Network) -> None:
+    one, two, three = cluster(net, 3)
+    two.kill()
+    net.run(0.1)
+    moved = net.node(9, directory="node2", join=(one,), agrees=True)
+    net.until(lambda: len(moved.linked()) == 2, 1)
+    net.run(3)
+    assert not any(node.identity.rival for node in (one, moved, three))
+
+
+def test_a_process_that_answers_no_more_is_replaced(net: Network) -> None:
+    one, two, three = cluster(net, 3)
+    for other in (one, three):
+        net.cut(two, other)
+    moved = copied(net, two, join=(one,))
+    net.until(lambda: len(moved.linked()) == 2, LINK_SILENCE_SECONDS)
+    assert not moved.identity.rival

@@ -1,0 +1,260 @@
+"""Proxies and storage nodes follow what the members agree on, and have no part in it (consistency.md, rule 19)."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import pytest
+from twisted.logger import LogLevel, globalLogPublisher
+
+from hypercache.cluster.members import NodeFacts
+from hypercache.cluster.membership import Membership
+from hypercache.cluster.observer import Follower
+from hypercache.cluster_state.commands import CreateStore, SetUser, SetWeight
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, encode_state
+from hypercache.errors import ConfigurationError
+from hypercache.limits import VNODES_COUNT
+from hypercache.net.auth.none import NoAuthProvider
+from hypercache.net.peers.handlers import ToldHandler
+from hypercache.persistence.identity import Identity as KeptIdentity
+from hypercache.wire import NodeType, Status
+from hypercache.wire.messages import ClusterState, HashRingUpdate, NodeJoinRequest, NodeJoinResponse
+from tests.cluster.network import connect_raw
+from tests.cluster.test_consensus import cluster, leader_of, outcome_of
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network, Node
+
+CLUSTER = 77
+KINDS = [NodeKind.PROXY, NodeKind.STORAGE]
+
+
+def follower(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeKind.PROXY) -> Node:
+    """Return a node outside the group that is linked with all, and knows what they know."""
+    node = net.node(number, follows=kind, join=(nodes[0],))
+    net.until(lambda: node.linked() == {each.identity.node_id for each in nodes}, 20)
+    net.until(lambda: node.agreed == nodes[0].agreed, 20)
+    return node
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_node_outside_the_group_knows_what_the_members_agree_on(net: Network, kind: int) -> None:
+    nodes = cluster(net, 2)
+    node = follower(net, nodes, kind=kind)
+    own = node.identity.node_id
+    net.until(lambda: nodes[0].agreed.members[own].state is MemberState.UP)
+    for command in (CreateStore("orders", "async", 2), SetUser("ada", b"on"), SetWeight(nodes[1].identity.node_id, 64)):
+        assert leader_of(net, nodes).propose(command).ok
+    net.until(lambda: node.agreed == nodes[0].agreed and "orders" in node.agreed.stores)
+    assert node.agreed.users == {"ada": b"on"}
+    net.run(3)
+    member = nodes[0].agreed.members[own]
+    assert (member.node_type, member.may_vote) == (kind, False)
+    for each in nodes:
+        assert own not in (*each.agreed.voters, *each.agreed.learners)
+        assert not each.agreed.in_ring(own)
+    assert {each.node_type for each in nodes[1].membership.members} == {NodeType.CACHE, kind}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_node_that_holds_no_slots_founds_no_cluster(net: Network, kind: int) -> None:
+    identity = KeptIdentity(net.directory / "alone", random.Random(1))
+    facts = NodeFacts("p", "", "10.0.0.8:7379", 1 << 20, 0, node_type=kind)
+    dialer: Any = None
+    with pytest.raises(ConfigurationError, match="--join"):
+        Membership(
+            identity, facts, (), dialer=dialer, clock=net.clock, rng=random.Random(1), wall=net.wall, provider=NoAuthProvider()
+        )
+    identity.close()
+
+
+def test_a_follower_learns_at_once_over_a_new_link_what_it_missed(net: Network) -> None:
+    nodes = cluster(net, 1)
+    node = follower(net, nodes)
+    net.run(3)
+    net.reset(node, nodes[0])
+    net.until(lambda: not node.linked())
+    assert nodes[0].propose(CreateStore("orders", "async")).ok
+    version = nodes[0].agreed.version
+    assert not node.agreed.stores
+    net.until(lambda: "orders" in node.agreed.stores)
+    assert nodes[0].agreed.version == version, "nothing else has changed that it would have been told of"
+
+
+def test_members_of_the_group_are_told_once_a_link_and_have_the_rest_from_the_log(net: Network) -> None:
+    nodes = cluster(net, 2)
+    node = follower(net, nodes)
+    everybody = (*nodes, node)
+
+    def counted() -> list[float]:
+        return [each.metrics.message_stats().get("ClusterState_received", 0) for each in everybody]
+
+    # Until the follower is up, and nothing else is to be agreed on.
+    net.run(3)
+    before = counted()
+    for number in range(10):
+        assert nodes[0].propose(CreateStore(f"s{number}", "async")).ok
+    net.until(lambda: len(node.agreed.stores) == 10)
+    net.run(0.1)
+    received = [now - then for then, now in zip(before, counted(), strict=True)]
+    assert received[:2] == [0, 0]
+    # Each of two members tells it, at most once an entry.
+    assert 10 <= received[2] <= 20
+
+
+def test_a_follower_lets_nobody_in_and_knows_who_is_a_member(net: Network) -> None:
+    nodes = cluster(net, 1)
+    node = follower(net, nodes)
+    base = connect_raw(net, node)
+    base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
+    net.until(lambda: base.of(NodeJoinResponse))
+    assert base.of(NodeJoinResponse)[0].status == Status.RETRY_LATER
+    assert 77 not in node.agreed.members
+    # Another proxy, which dials it, is let in by a cache node.
+    other = net.node(9, follows=NodeKind.PROXY, join=(nodes[0], node))
+    net.until(lambda: other.linked() == {nodes[0].identity.node_id, node.identity.node_id}, 20)
+
+
+def test_a_follower_that_starts_again_is_found_by_the_members_where_those_it_was_to_join_are_gone(net: Network) -> None:
+    nodes = cluster(net, 3)
+    node = follower(net, nodes)
+    net.run(3)
+    for each in (node, nodes[0]):
+        each.kill()
+    left = nodes[1:]
+    again = net.node(8, follows=NodeKind.PROXY, join=(nodes[0],))
+    net.until(lambda: again.linked() == {each.identity.node_id for each in left}, 20)
+    net.until(lambda: again.agreed == left[0].agreed, 20)
+
+
+def test_a_follower_that_is_removed_hears_of_it(net: Network) -> None:
+    nodes = cluster(net, 2)
+    node = follower(net, nodes)
+    answers = outcome_of(nodes[0].control.admission.leave(node.identity.node_id))
+    net.until(lambda: answers and node.left, 20)
+    assert answers[0].status == Status.SUCCESS
+
+
+def test_the_ring_that_members_tell_each_other_has_the_weights_in_force(net: Network) -> None:
+    nodes = cluster(net, 2)
+    base = connect_raw(net, nodes[1])
+    base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
+    proxy = follower(net, nodes)
+    first, second = (node.identity.node_id for node in nodes)
+    assert nodes[0].propose(SetWeight(second, 64)).ok
+    wanted = {first: VNODES_COUNT, second: 64, 77: 0, proxy.identity.node_id: 0}
+
+    def told() -> bool:
+        updates = base.of(HashRingUpdate)
+        return bool(updates) and {node.node_id: node.vnodes for node in updates[-1].nodes} == wanted
+
+    net.until(told, 20)
+    assert {node.node_id: node.vnodes for node in proxy.membership.ring().nodes} == wanted
+
+
+def test_a_node_says_its_weight_itself_and_holds_nothing_before(net: Network) -> None:
+    first = net.node(1, agrees=True, overrides=("cluster.vnodes=256", "replication.replicas=2"))
+    net.until(lambda: first.agreed.ring)
+    rings: list[tuple[int, ...]] = []
+    weights: list[int] = []
+    second = net.node(2, agrees=True, join=(first,), overrides=("cluster.vnodes=32",))
+
+    def settled() -> bool:
+        rings.append(tuple(each.vnodes for each in sorted(first.agreed.ring, key=lambda each: -each.vnodes)))
+        weights.extend(member.vnodes for each, member in first.agreed.members.items() if each == second.identity.node_id)
+        return len(first.agreed.ring) == 2
+
+    net.until(settled, 20)
+    net.run(2)
+    assert set(rings) == {(256,), (256, 32)}
+    assert set(weights) == {0, 32}
+    assert settled() and rings[-1] == (256, 32)
+    assert second.agreed.replicas == 2, "the founder's settings hold for all"
+
+
+# The follower alone
+
+
+class Identity:
+    """Who the follower is: what it reads of it."""
+
+    cluster_id = CLUSTER
+    node_id = 8
+
+
+def state(version: int, **fields: Any) -> ControlState:
+    return ControlState(cluster_id=CLUSTER, version=version, ring_version=version, **fields)
+
+
+def told(follower: Follower, state: ControlState) -> None:
+    follower.told(1, ClusterState(state.version, encode_state(state)))
+
+
+def alone() -> tuple[Follower, list[tuple[int, int]]]:
+    follower = Follower(Identity())  # type: ignore[arg-type]
+    seen: list[tuple[int, int]] = []
+    follower.applied = lambda before, behind: seen.append((before.version, behind.version))
+    return follower, seen
+
+
+def test_only_what_is_newer_counts() -> None:
+    follower, seen = alone()
+    for version in (3, 2, 3, 7):
+        told(follower, state(version))
+    assert seen == [(0, 3), (3, 7)]
+    assert follower.state.version == 7
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        ClusterState(5, b"\xc1"),
+        ClusterState(5, encode_state(state(4))),
+        ClusterState(5, encode_state(msgspec.structs.replace(state(5), cluster_id=CLUSTER + 1))),
+    ],
+    ids=["damaged", "another version", "another cluster"],
+)
+def test_what_cannot_be_of_this_cluster_is_not_believed_and_said_in_the_log(message: ClusterState) -> None:
+    follower, seen = alone()
+    said: list[Any] = []
+    observe: Any = said.append
+    globalLogPublisher.addObserver(observe)
+    try:
+        follower.told(1, message)
+    finally:
+        globalLogPublisher.removeObserver(observe)
+    assert (seen, follower.state) == ([], ControlState())
+    assert [each["log_level"] for each in said] == [LogLevel.warn]
+
+
+def test_a_follower_that_is_removed_ends_once() -> None:
+    follower, _ = alone()
+    ended: list[None] = []
+    follower.left = lambda: ended.append(None)
+    told(follower, state(1, members={8: Member(8, "a:1", node_type=NodeKind.PROXY)}))
+    assert not ended
+    told(follower, state(2, removed=(8,)))
+    told(follower, state(3, removed=(8,)))
+    follower.expelled()
+    assert len(ended) == 1
+
+
+def test_only_members_are_listened_to() -> None:
+    heard: list[int] = []
+    message = ClusterState(1, b"")
+
+    class Context:
+        """Who sent it, as the handler sees that."""
+
+        link = 2
+
+        def __init__(self, member: bool) -> None:
+            self.member = member
+
+    for handler in (ToldHandler(ClusterState, lambda sender, message: heard.append(sender)), ToldHandler(ClusterState)):
+        handle: Any = handler.handle
+        handle(Context(member=False), message)
+        handle(Context(member=True), message)
+    assert heard == [2]

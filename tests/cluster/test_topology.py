@@ -1,0 +1,135 @@
+"""What cluster clients are told of the members."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from hypercache.cluster.topology import ClusterTopology
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, RingMember
+from hypercache.replication.ring_view import RingView
+
+
+def member(node_id: int, client_address: str = "", state: MemberState = MemberState.UP, **fields: Any) -> Member:
+    return Member(node_id, f"10.0.0.{node_id}:7379", client_address=client_address, state=state, boot=1, level_boot=1, **fields)
+
+
+def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, reached_at: str | None = None) -> Any:
+    greeting = None if reached_at is None else SimpleNamespace(client_address=reached_at)
+    return SimpleNamespace(
+        node_id=node_id, dialled=dialled, outgoing=SimpleNamespace(waiting_bytes=waiting_bytes), greeting=greeting
+    )
+
+
+class Cluster:
+    """A state, the ring and links to it."""
+
+    def __init__(self, *members: Member, links: tuple[Any, ...] = (), reached_at: tuple[str, str] | None = None) -> None:
+        self.state = ControlState(
+            ring_version=4,
+            members={each.node_id: each for each in members},
+            ring=tuple(RingMember(each.node_id, 16) for each in members if each.node_type == NodeKind.CACHE and each.extended),
+        )
+        self.ring = RingView(1, 1)
+        self.ring.applied(self.state)
+        self.reached_at = reached_at
+        told = None if reached_at is None else lambda: self.reached_at
+        self.topology = ClusterTopology(self.ring, lambda: self.state, lambda: links, told)
+
+    def reached(self) -> dict[int, tuple[str, int]]:
+        """Return where the nodes are told to be reached."""
+        return {node.node_id: (node.host, node.port) for node in self.topology.nodes()}
+
+
+def test_a_node_is_told_with_where_clients_and_nodes_reach_it_and_what_is_held_of_it() -> None:
+    cluster = Cluster(
+        member(1, "10.0.0.1:6379"),
+        member(2, "[::1]:6380"),
+        member(3, "10.0.0.3:6379", MemberState.DOWN),
+        member(4, "0.0.0.0:6390"),
+        member(5, "off"),
+        links=(link(2),),
+    )
+    cluster.ring.suspect({2})
+    shown = [
+        (node.node_id, node.host, node.port, node.is_self, node.is_down, node.is_suspected, node.is_linked)
+        for node in cluster.topology.nodes()
+    ]
+    assert shown == [
+        (1, "10.0.0.1", 6379, True, False, False, True),
+        (2, "::1", 6380, False, False, True, True),
+        (3, "10.0.0.3", 6379, False, True, False, False),
+        (4, "10.0.0.4", 6390, False, False, False, False),
+        (5, "", 0, False, False, False, False),
+    ]
+    assert {node.cluster_port for node in cluster.topology.nodes()} == {7379}
+    assert cluster.topology.client_address(2) == ("::1", 6380)
+    assert cluster.topology.client_address(5) is None
+    assert cluster.topology.client_address(99) is None
+
+
+def test_clients_of_redis_cluster_are_told_their_own_ports_where_there_are_any() -> None:
+    cluster = Cluster(
+        member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"),
+        member(2, "0.0.0.0:6379", cluster_client_address="0.0.0.0:9379"),
+        member(3, "10.0.0.3:6379"),
+    )
+    assert cluster.reached() == {1: ("10.0.0.1", 9379), 2: ("10.0.0.2", 9379), 3: ("10.0.0.3", 6379)}
+    assert cluster.topology.client_address(2) == ("10.0.0.2", 9379)
+
+
+def test_where_this_node_is_reached_it_knows_before_that_is_agreed_on() -> None:
+    started = Cluster(reached_at=("127.0.0.1:6379", "127.0.0.1:9379"))
+    [node] = started.topology.nodes()
+    assert (node.host, node.port, node.plain_port) == ("127.0.0.1", 9379, 6379)
+    # Back at other ports, while there is no majority to agree on that.
+    moved = Cluster(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), reached_at=("0.0.0.0:6390", ""))
+    [node] = moved.topology.nodes()
+    assert (node.host, node.port, node.plain_port) == ("10.0.0.1", 6390, 0)
+
+
+def test_where_another_node_says_it_is_reached_goes_before_what_was_agreed_on() -> None:
+    members = [member(each, f"10.0.0.{each}:6379", cluster_client_address=f"10.0.0.{each}:9379") for each in (1, 2, 3)]
+    links = link(2, reached_at="10.0.0.9:6390"), link(3, reached_at="10.0.0.3:6379")
+    cluster = Cluster(*members, links=links)
+    assert cluster.reached() == {1: ("10.0.0.1", 9379), 2: ("10.0.0.9", 6390), 3: ("10.0.0.3", 9379)}
+
+
+def test_what_is_encoded_is_so_anew_once_an_address_changes() -> None:
+    cluster = Cluster(member(1), reached_at=("10.0.0.1:6379", ""))
+    shown = cluster.topology.shown
+    assert cluster.topology.shown is shown
+    cluster.reached_at = ("10.0.0.1:6379", "10.0.0.1:9379")
+    assert cluster.topology.shown is not shown
+
+
+def test_base_peers_proxies_and_storage_nodes_are_not_told() -> None:
+    cluster = Cluster(
+        member(1), member(2, extended=False), member(3, node_type=NodeKind.PROXY), member(4, node_type=NodeKind.STORAGE)
+    )
+    assert [node.node_id for node in cluster.topology.nodes()] == [1]
+
+
+def test_a_node_that_is_no_member_yet_is_told_by_itself() -> None:
+    cluster = Cluster(member(2, "10.0.0.2:6379"))
+    assert [(node.node_id, node.is_self) for node in cluster.topology.nodes()] == [(1, True), (2, False)]
+
+
+def test_links_are_told_with_their_direction_and_what_waits() -> None:
+    cluster = Cluster(member(1), member(2), links=(link(2, dialled=False, waiting_bytes=5),))
+    [told] = cluster.topology.links()
+    assert (told.node_id, told.dialled, told.waiting_bytes) == (2, False, 5)
+
+
+def test_encoded_replies_are_forgotten_with_each_change() -> None:
+    cluster = Cluster(member(1), member(2))
+    topology = cluster.topology
+    topology.shown["slots", 2] = b"x"
+    assert topology.shown == {("slots", 2): b"x"}
+    cluster.ring.suspect({2})
+    assert topology.shown == {}
+    topology.shown["slots", 2] = b"y"
+    cluster.state = ControlState(ring_version=4, members=cluster.state.members)
+    assert topology.shown == {}
+    assert topology.version == 4
+    assert set(topology.primaries) == {1}

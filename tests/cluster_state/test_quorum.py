@@ -1,0 +1,125 @@
+"""What stores of level quorum ask of the ring: their plans, the version that numbers their views, and a loss that is accepted."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+import pytest
+
+from hypercache.cluster_state.commands import AcceptLoss, Code, CreateStore, DropStore, EmptyStore, EndPlan, MemberLevel
+from hypercache.cluster_state.ring_actions import PlanProgress, ring_duty
+from hypercache.cluster_state.state import Level, StoreDefinition, decode_state, encode_state
+from tests.cluster_state.plane import founded, node
+from tests.cluster_state.test_ring_actions import PLAN, cluster
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.ring_actions import RingView
+    from hypercache.cluster_state.state import ControlState
+
+VERSION = 9
+
+
+def sure(states: str, ring: str, plan: str, ready: dict[int, int]) -> tuple[ControlState, RingView]:
+    """Return a cluster with a store of level quorum; who is ready, and by which version of the ring."""
+    state, view = cluster(states, ring, plan, drained="".join(set(ring) - set(plan)))
+    store = StoreDefinition("sure", Level.QUORUM)
+    progress = {each: PlanProgress(PLAN, 5, 7, 7, view=version) for each, version in ready.items()}
+    return (
+        msgspec.structs.replace(state, stores={"sure": store}, ring_version=VERSION),
+        msgspec.structs.replace(view, progress=progress),
+    )
+
+
+def end_of(*arguments: object) -> EndPlan | None:
+    duty = ring_duty(*sure(*arguments))  # type: ignore[arg-type]
+    assert duty is None or isinstance(duty, EndPlan)
+    return duty
+
+
+def test_a_plan_is_carried_out_in_the_version_in_which_all_were_ready() -> None:
+    duty = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
+    assert duty is not None
+    assert (duty.done, duty.view) == (True, VERSION)
+
+
+@pytest.mark.parametrize("late", [1, 2, 3])
+def test_what_was_ready_in_another_version_is_ready_no_more(late: int) -> None:
+    assert end_of("uuu", "12", "123", {**dict.fromkeys((1, 2, 3), VERSION), late: VERSION - 1}) is None
+
+
+def test_who_gives_slots_up_must_have_seen_to_who_gets_them() -> None:
+    assert end_of("uuu", "123", "12", dict.fromkeys((1, 2), VERSION)) is None
+    assert end_of("uuu", "123", "12", dict.fromkeys((1, 2, 3), VERSION)) is not None
+    # One that is gone has nothing to say any more.
+    assert end_of("uud", "123", "12", dict.fromkeys((1, 2), VERSION)) is not None
+
+
+def test_the_end_of_a_plan_is_void_in_another_version() -> None:
+    state, view = sure("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
+    plane = founded()
+    plane.state = state
+    duty = ring_duty(state, view)
+    assert isinstance(duty, EndPlan)
+    assert plane.code(msgspec.structs.replace(duty, view=VERSION - 1)) is Code.STALE
+    assert plane.code(duty) is Code.OK
+
+
+def test_each_start_of_a_member_is_another_version_while_there_are_such_stores() -> None:
+    plane = founded(2)
+    ring = plane.state.ring_version
+    plane.apply(node(2, boot=2))
+    plane.apply(node(2, boot=3))
+    assert plane.state.ring_version == ring
+    plane.apply(CreateStore("sure", "quorum"))
+    assert plane.state.ring_version == ring + 1
+    plane.apply(node(2, boot=4))
+    plane.apply(node(2, boot=5))
+    assert plane.state.ring_version == ring + 3
+
+
+def test_a_store_that_is_made_anew_is_another_version() -> None:
+    plane = founded()
+    plane.apply(CreateStore("sure", "quorum"))
+    ring = plane.state.ring_version
+    plane.apply(DropStore("sure"))
+    plane.apply(CreateStore("sure", "quorum"))
+    assert plane.state.ring_version == ring + 2
+
+
+def test_a_loss_that_is_accepted_is_another_version_of_the_same_store() -> None:
+    plane = founded()
+    plane.apply(CreateStore("sure", "quorum"))
+    plane.apply(CreateStore("fast", "async"))
+    before = plane.state
+    assert plane.code(AcceptLoss("sure")) is Code.OK
+    store = plane.state.stores["sure"]
+    assert (store.created_index, store.accepted_index) == (before.stores["sure"].created_index, plane.index)
+    assert plane.state.ring_version == before.ring_version + 1
+    assert decode_state(encode_state(plane.state)) == plane.state
+    assert plane.code(AcceptLoss("fast")) is Code.INVALID
+    assert plane.code(AcceptLoss("none")) is Code.UNKNOWN
+
+
+def test_a_store_that_is_emptied_is_another_one_of_its_name() -> None:
+    plane = founded()
+    plane.apply(CreateStore("sure", "quorum", 2))
+    plane.apply(CreateStore("fast", "async"))
+    before = plane.state
+    assert plane.code(EmptyStore("sure")) is Code.OK
+    store = plane.state.stores["sure"]
+    assert (store.created_index, store.replicas) == (plane.index, 2)
+    assert plane.state.ring_version == before.ring_version + 1
+    assert plane.code(EmptyStore("fast")) is Code.INVALID
+    assert plane.code(EmptyStore("none")) is Code.UNKNOWN
+
+
+def test_a_member_that_asks_for_it_is_passed_over_until_it_is_level_again() -> None:
+    plane = founded()
+    member = next(iter(plane.state.members.values()))
+    assert member.is_in_sync
+    assert plane.code(MemberLevel(member.node_id, member.boot, level=False)) is Code.OK
+    assert not plane.state.members[member.node_id].is_in_sync
+    assert plane.code(MemberLevel(member.node_id, member.boot + 1, level=False)) is Code.STALE
+    assert plane.code(MemberLevel(member.node_id, member.boot)) is Code.OK
+    assert plane.state.members[member.node_id].is_in_sync

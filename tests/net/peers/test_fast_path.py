@@ -1,0 +1,229 @@
+"""Frames that compiled code takes off a link: the peer sees no difference, however its bytes are cut, nor do the figures."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.errors import DeadlineError, LinkLostError
+from hypercache.limits import LARGE_REPLY_BYTES
+from hypercache.net.peers import fast_path
+from hypercache.resp.replies import OK, bulk
+from hypercache.wire import Capability, Extension, More, events
+from hypercache.wire.codes import CommandFlag
+from hypercache.wire.extension import Trace, encode_extended
+from hypercache.wire.messages import Command, CommandReply, GenericError, Heartbeat, KeepAlive, ReplicateData
+from tests.net.peers.stubs import extend, linked, peer_factory
+from tests.resp.exchange import request
+from tests.routing.routes import Net
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.net.peers.protocol import PeerLink
+    from tests.net.peers.stubs import Wire
+    from tests.routing.routes import Node
+
+
+@pytest.fixture(params=["python", "compiled"])
+def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Have frames taken by one of both."""
+    name: str = request.param
+    if name == "compiled" and not COMPILED:
+        pytest.skip(REASON)
+    monkeypatch.setattr(fast_path, "COMPILED", name == "compiled")
+    return name
+
+
+class Served:
+    """A node's side of a link to another member."""
+
+    def __init__(self) -> None:
+        self.net = Net(1)
+        self.node: Node = self.net.nodes[1]
+        self.factory = peer_factory(self.node.handler, clock=self.net.clock)  # type: ignore[arg-type]
+        self.factory.wall = self.net.wall
+        self.link: PeerLink
+        self.wire: Wire
+        self.link, self.wire = linked(self.factory)
+        extend(self.link)
+        self.link.member = True
+
+    def read(self, *pieces: bytes) -> list[Any]:
+        """Return what is sent, of which every message is told with its number."""
+        for piece in pieces:
+            self.link.dataReceived(piece)
+        self.net.clock.advance(0.01)
+        found: list[Any] = self.wire.events()
+        return [(each.extension.exchange, each.message) if isinstance(each, events.Extended) else each for each in found]
+
+
+def command(number: int, *words: Any, flags: int = 0, store: str = "default", **more: Any) -> bytes:
+    return encode_extended(Command(2, flags, store, request(*words)), Extension(number, **more))
+
+
+def cut(data: bytes, seed: int, most: int) -> Iterable[bytes]:
+    rng = random.Random(seed)
+    at = 0
+    while at < len(data):
+        size = rng.randint(1, most)
+        yield data[at : at + size]
+        at += size
+
+
+WRITE = ReplicateData(1, 0, "", b"k", b"v")
+LONG = b"v" * (LARGE_REPLY_BYTES + 1)
+TRACE = Trace(b"r" * 16, b"p" * 16, 1, (5,))
+FRAMES = [
+    command(1, "SET", "a", "1"),
+    command(2, "GET", "a") + command(3, "INCR", "a"),
+    encode_extended(WRITE, Extension(4)),
+    command(5, "GET", "a", flags=CommandFlag.READ_REPLICA),
+    command(6, "SET", "long", LONG),
+    encode_extended(KeepAlive()),
+    command(7, "GET", "long") + command(8, "STRLEN", "long"),
+    encode_extended(WRITE, Extension(9, trace=TRACE)),
+    command(10, "GET", "a", stamp=3 << 64 | 1),
+    command(11, "GET", "a", store="none"),
+    command(12, "GET", "a", more=More(view=1)),
+    command(13, "LPUSH", "list", "x") + command(14, "GET", "list"),
+    encode_extended(Command(2, 0, "default", b"*1\r\n$4\r\nNOPE\r\n"), Extension(15)),
+    encode_extended(Command(2, 0, "default", request("GET", "long") * 40), Extension(16)),
+    encode_extended(Command(3, 0, "db1", request("GET", "a")), Extension(17)),
+    encode_extended(CommandReply(OK), Extension(18, True)),
+    command(19, "DEL", "a"),
+]
+ANSWERED = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 19]
+
+
+@pytest.mark.parametrize("most", [1 << 20, 5000, 40])
+def test_what_is_answered_does_not_depend_on_how_bytes_are_cut(kind: str, most: int) -> None:
+    served = Served()
+    found = served.read(*cut(b"".join(FRAMES), 3, most))
+    assert [number for number, _ in found] == ANSWERED
+    answers = dict(found)
+    assert answers[3] == CommandReply(b":2\r\n")
+    assert answers[7] == CommandReply(bulk(LONG))
+    assert isinstance(answers[11], GenericError)
+    assert answers[16] == CommandReply(bulk(LONG) * 40)
+    assert answers[17] == CommandReply(b"_\r\n")
+    assert served.link.connected_now
+    figures = served.factory.metrics.message_stats()
+    assert (figures["Command_received"], figures["CommandReply_sent"], figures["ReplicateData_received"]) == (16, 15, 2)
+    assert served.factory.metrics.meter(Command.TYPE).handling.count == 16
+    assert served.factory.metrics.unexpected_answers == 1
+    assert served.factory.budget.held == 0
+
+
+@pytest.mark.parametrize("most", [1 << 20, 40])
+def test_answers_get_to_who_asked_however_they_are_cut(kind: str, most: int) -> None:
+    served = Served()
+    answers: dict[int, Any] = {}
+    numbers = [served.link.ask(Command(2, 0, "default", request("GET", "a")), answers.__setitem__) for _ in range(20)]
+    assert [number for number, _ in served.read()] == numbers
+    late = numbers.pop()
+    replies = {number: CommandReply(bulk(b"%d" % number * number)) for number in numbers}
+    error = GenericError(1, 0, "no")
+    frames = [encode_extended(replies[number], Extension(number, True)) for number in numbers[:-1]]
+    frames.insert(5, encode_extended(Heartbeat(7, 9, 3), Extension(4)))
+    frames.append(encode_extended(error, Extension(numbers[-1], True)))
+    served.read(*cut(b"".join(frames), 4, most))
+    assert answers == {**replies, numbers[-1]: error}
+    assert served.factory.metrics.meter(CommandReply.TYPE).received == 18
+    assert served.factory.metrics.meter(Command.TYPE).round_trips.count == 19
+    served.net.clock.advance(60)
+    assert isinstance(answers[late], DeadlineError | LinkLostError)
+
+
+@pytest.mark.parametrize("place", [0, 3, 10, 14, 15, 30])
+def test_a_damaged_frame_ends_the_link_behind_the_answers_to_those_before(kind: str, place: int) -> None:
+    served = Served()
+    damaged = bytearray(command(2, "SET", "a", "2"))
+    damaged[place] ^= 0x40
+    found = served.read(command(1, "SET", "a", "1") + bytes(damaged) + command(3, "SET", "a", "3"))
+    assert found[0] == (1, CommandReply(OK))
+    assert 3 not in dict(each for each in found if isinstance(each, tuple))
+    assert served.wire.disconnecting
+    assert served.node.client().run("GET", "a") == bulk(b"1")
+
+
+def test_what_begins_like_a_frame_and_takes_too_long_ends_the_link(kind: str) -> None:
+    served = Served()
+    served.read(command(1, "SET", "a", LONG)[:-1])
+    assert served.factory.budget.held == len(command(1, "SET", "a", LONG)) - 1
+    served.net.clock.advance(9)
+    assert not served.wire.disconnecting
+    served.net.clock.advance(5)
+    assert served.wire.disconnecting
+
+
+def test_who_is_no_member_is_refused(kind: str) -> None:
+    served = Served()
+    served.link.member = False
+    ((number, answer),) = served.read(command(1, "SET", "a", "1"))
+    assert (number, type(answer)) == (1, GenericError)
+
+
+def test_answers_wait_for_a_peer_that_does_not_read_and_so_do_commands(kind: str) -> None:
+    served = Served()
+    served.read(command(1, "SET", "long", LONG))
+    served.wire.full = True
+    served.read(command(2, "GET", "long"))
+    assert served.read(command(3, "SET", "a", "1"), command(4, "GET", "long")) == []
+    assert served.node.client().run("GET", "a") == b"$-1\r\n"
+    served.wire.drain()
+    served.net.clock.advance(0.01)
+    assert served.read() == [(3, CommandReply(OK)), (4, CommandReply(bulk(LONG)))]
+
+
+def test_a_link_that_has_ended_runs_nothing_more(kind: str) -> None:
+    served = Served()
+    served.link.lose("enough")
+    served.link.dataReceived(command(1, "SET", "a", "1"))
+    assert served.node.client().run("GET", "a") == b"$-1\r\n"
+
+
+def test_a_command_that_fails_is_answered_with_an_error(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    served = Served()
+    served.read(command(1, "SET", "a", "1"))
+
+    def advance(now_ms: int) -> None:
+        raise ZeroDivisionError
+
+    served.net.clock.advance(1)
+    monkeypatch.setattr(served.node.keyspace, "advance", advance)
+    ((number, answer),) = served.read(command(2, "GET", "a"))
+    assert (number, type(answer)) == (2, GenericError)
+    monkeypatch.undo()
+    assert served.read(command(3, "GET", "a")) == [(3, CommandReply(bulk(b"1")))]
+
+
+def test_each_message_is_for_the_store_and_the_protocol_that_it_names_as_they_are_then(kind: str) -> None:
+    served = Served()
+    newer = encode_extended(Command(3, 0, "default", request("GET", "b")), Extension(4))
+    found = served.read(command(1, "SET", "a", "1") + command(2, "GET", "a", store="db1") + command(3, "GET", "a") + newer)
+    assert [answer.replies for _, answer in found] == [OK, b"$-1\r\n", bulk(b"1"), b"_\r\n"]
+    served.read(command(5, "SET", "a", "old", store="db1"))
+    del served.node.keyspace.stores["db1"]
+    assert served.read(command(6, "GET", "a", store="db1")) == [(6, CommandReply(b"$-1\r\n"))]
+
+
+def test_what_is_left_of_a_message_is_no_part_of_the_next(kind: str) -> None:
+    served = Served()
+    unfinished = encode_extended(Command(2, 0, "default", request("SET", "a", "1")[:-5]), Extension(1))
+    assert served.read(unfinished + command(2, "GET", "a"))[1] == (2, CommandReply(b"$-1\r\n"))
+
+
+def test_no_answer_is_longer_than_the_peer_takes(kind: str) -> None:
+    served = Served()
+    served.link, served.wire = linked(served.factory)
+    served.link.establish(Capability.STAMPS, None, 8000)
+    served.link.member = True
+    served.node.store.put(b"a", bytes(9000))
+    served.read(command(1, "GET", "a"))
+    served.link.dataReceived(command(2, "GET", "a"))
+    served.net.clock.advance(0.01)
+    assert 0 < max(map(len, served.wire.writes)) < 8000

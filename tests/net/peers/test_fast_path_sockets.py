@@ -1,0 +1,197 @@
+"""Links whose sockets compiled code reads: what it cannot do is done as for any other."""
+
+from __future__ import annotations
+
+import socket
+import time
+from math import inf
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import pytest_twisted
+
+from hypercache.core import COMPILED, REASON
+from hypercache.resp.replies import bulk
+from hypercache.wire import Capability, Extension
+from hypercache.wire.extension import encode_extended
+from hypercache.wire.messages import Command, CommandReply, Heartbeat
+from hypercache.wire.seals import SEAL_BYTES, Sealer, Unsealer
+from tests.net.peers.stubs import MAX_FRAME, RemotePeer, extend, hello, peer_factory
+from tests.net.sockets import Doors, until
+from tests.resp.exchange import request
+from tests.routing.routes import Net
+
+if TYPE_CHECKING:
+    from hypercache.net.reactor.epoll import LeanReactor
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+KEYS = b"k" * 32, b"K" * 32
+
+
+def command(number: int, *words: Any) -> bytes:
+    return encode_extended(Command(2, 0, "default", request(*words)), Extension(number))
+
+
+class Linked:
+    """A link to a member, both ends of it, and how often its socket was read in Python."""
+
+    def __init__(self, link: Any, remote: RemotePeer, *, sealed: bool) -> None:
+        self.link = link
+        self.remote = remote
+        remote._decoder.extended = True
+        self.seal: Any = bytes
+        if sealed:
+            link.said = link.greeting = hello()
+            link.establish(Capability.SEALS, SimpleNamespace(keys=KEYS, expires=inf), MAX_FRAME)
+            unsealer, take = Unsealer(KEYS[0], bytes(64), MAX_FRAME), remote.dataReceived
+            self.seal = Sealer(KEYS[1], bytes(64), MAX_FRAME).seal
+            remote.dataReceived = lambda data: take(unsealer.open(data))  # type: ignore[method-assign]
+        else:
+            extend(link)
+        link.member = True
+        self.reads = 0
+        self._receive = link.dataReceived
+        link.dataReceived = self._count
+
+    def _count(self, data: bytes) -> None:
+        self.reads += 1
+        self._receive(data)
+
+    async def ask(self, number: int, *words: Any) -> bytes:
+        self.remote.transport.write(self.seal(command(number, *words)))
+        await until(lambda: self.remote.events)
+        event: Any = self.remote.events.pop()
+        assert event.extension.exchange == number
+        replies: bytes = event.message.replies
+        return replies
+
+
+async def linked(doors: Doors, lean: LeanReactor, *, sealed: bool = False) -> Linked:
+    node = Net(1).nodes[1]
+    node.keyspace.advance(int(time.time() * 1000))
+    factory = peer_factory(node.handler, clock=lean)  # type: ignore[arg-type]
+    port = await doors.listen("tcp:0:interface=127.0.0.1", factory, lean)
+    remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
+    await until(lambda: factory.links)
+    return Linked(next(iter(factory.links)), remote, sealed=sealed)
+
+
+@pytest_twisted.ensureDeferred
+async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: LeanReactor) -> None:
+    both = await linked(doors, lean)
+    for number in range(1, 20):
+        assert await both.ask(number, "INCR", "n") == b":%d\r\n" % number
+    both.remote.transport.write(encode_extended(Heartbeat(7, 9, 3), Extension(30)))
+    await until(lambda: both.remote.events)
+    assert both.reads == 1
+    heard = both.link.last_heard
+    both.remote.events.clear()
+    assert await both.ask(31, "GET", "n") == bulk(b"19")
+    assert both.link.last_heard > heard
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors, lean: LeanReactor) -> None:
+    both = await linked(doors, lean)
+    await both.ask(1, "INCR", "n")
+    both.link.pause_reading()
+    both.remote.transport.write(command(2, "INCR", "n"))
+    # Another one is served meanwhile.
+    assert await (await linked(doors, lean)).ask(1, "PING") == b"+PONG\r\n"
+    assert both.remote.events == []
+    both.link.resume_reading()
+    await until(lambda: both.remote.events)
+    both.remote.events.clear()
+    assert await both.ask(3, "INCR", "n") == b":3\r\n"
+    assert both.reads == 2
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(doors: Doors, lean: LeanReactor) -> None:
+    for _ in range(3):
+        both = await linked(doors, lean)
+        assert await both.ask(1, "GET", "n") == b"$-1\r\n"
+        assert await both.ask(2, "GET", "n") == b"$-1\r\n"
+        both.remote.transport.loseConnection()
+        await until(lambda both=both: not both.link.connected_now)
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Doors, lean: LeanReactor, sealed: bool) -> None:
+    both, value = await linked(doors, lean, sealed=sealed), bytes(15_000)
+    await both.ask(1, "SET", "a", value)
+    transport, meter, count = both.link.transport, both.link.factory.metrics.meter(Command.TYPE), 1
+
+    async def ask_again() -> None:
+        nonlocal count
+        count += 1
+        both.remote.transport.write(both.seal(command(count, "GET", "a")))
+        await until(lambda: meter.received == count)
+
+    transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    both.remote.transport.pauseProducing()
+    while transport not in lean.getWriters():
+        await ask_again()
+    # The socket has room again before the transport has heard of that.
+    lean.removeWriter(transport)
+    transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
+    await ask_again()
+    both.remote.transport.resumeProducing()
+    await until(lambda: len(both.remote.events) == count - 1)
+    events: list[Any] = both.remote.events
+    assert [(each.extension.exchange, each.message) for each in events] == [
+        (number, CommandReply(bulk(value))) for number in range(2, count + 1)
+    ]
+
+
+@pytest_twisted.ensureDeferred
+async def test_whole_seals_are_verified_without_python_and_others_with_it(doors: Doors, lean: LeanReactor) -> None:
+    both = await linked(doors, lean, sealed=True)
+    await both.ask(1, "INCR", "n")
+    writes = b"".join(both.seal(command(number, "INCR", "n")) for number in range(2, 7))
+    each = len(writes) // 5
+    for piece, answers, reads in (
+        (writes[: 2 * each], 2, 1),
+        (writes[2 * each : 4 * each - 3], 3, 2),
+        (writes[4 * each - 3 :], 5, 3),
+    ):
+        both.remote.transport.write(piece)
+        await until(lambda answers=answers: len(both.remote.events) == answers)
+        assert both.reads == reads
+    both.remote.events.clear()
+    assert (await both.ask(7, "INCR", "n"), both.reads) == (b":7\r\n", 3)
+
+
+@pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
+@pytest_twisted.ensureDeferred
+async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: Doors, lean: LeanReactor, change: str) -> None:
+    both = await linked(doors, lean, sealed=True)
+    await both.ask(1, "INCR", "n")
+    first, second, third = (both.seal(command(number, "INCR", "n")) for number in (2, 3, 4))
+    changed = {
+        "header": second[:4] + b"\1" + second[5:],
+        "checksum": second[:10] + bytes(4) + second[14:],
+        "signature": third[:SEAL_BYTES] + second[SEAL_BYTES:],
+        "frame": second[:SEAL_BYTES] + command(3, "DECR", "n"),
+        "dropped": b"",
+        "doubled": first,
+    }
+    both.remote.transport.write(first + changed[change] + third)
+    await until(lambda: both.remote.lost)
+    events: list[Any] = both.remote.events
+    assert [each.message for each in events] == [CommandReply(b":2\r\n")]
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_door_is_not_given_a_socket_that_is_not_read_since_it_would_miss_its_end(doors: Doors, lean: LeanReactor) -> None:
+    both = await linked(doors, lean)
+    await both.ask(1, "INCR", "n")
+    both.link.pause_reading()
+    # The rest of the read that has had it pause.
+    both.link._taking._door = SimpleNamespace(open_peer=lambda *_: pytest.fail("it was given to the door"))
+    both.link.dataReceived(command(2, "INCR", "n"))
+    await until(lambda: both.remote.events)
+    both.link.resume_reading()

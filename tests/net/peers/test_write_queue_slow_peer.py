@@ -1,0 +1,160 @@
+"""What a link does for a peer that does not read: it holds back, up to a bound."""
+
+from __future__ import annotations
+
+from collections import deque
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from hypercache.limits import PEER_OUTPUT_MAX_BYTES, PEER_OUTPUT_PAUSE_BYTES
+from hypercache.net.peers.write_queue import BatchLimits
+from tests.net.peers.write_recorder import BULK, Written, a, named, numbers, urgent
+
+
+@given(st.data())
+@settings(max_examples=60, deadline=None)
+def test_nothing_is_lost_doubled_or_reordered_however_often_the_peer_pauses(data: st.DataObject) -> None:
+    written = Written(BatchLimits(frames=8, bytes=20_000))
+    transport, out = written.transport, written.out
+    transport.stuck = True
+    stream = written.streams.open()
+    put: dict[bytes, int] = {b"a": 0, b"u": 0, b"s": 0}
+    sent: list[bytes] = []
+    sizes = st.sampled_from((0, 500, 6000, 30_000))
+    for step in data.draw(st.lists(st.sampled_from(("put", "urgent", "stream", "read", "turn", "drain")), max_size=60)):
+        if step == "put":
+            out.put(a(put[b"a"], data.draw(sizes)))
+            put[b"a"] += 1
+        elif step == "urgent":
+            out.put_urgent(urgent(put[b"u"], data.draw(sizes)))
+            put[b"u"] += 1
+        elif step == "stream" and not stream.full:
+            stream.put(BULK, named(b"s", put[b"s"], data.draw(sizes)))
+            put[b"s"] += 1
+        elif step == "read":
+            out.batching = True
+            for _ in range(5):
+                out.frames.append(a(put[b"a"], data.draw(sizes)))
+                put[b"a"] += 1
+            if data.draw(st.booleans()):
+                # TLS may make room while it hands over what was read.
+                transport.drain()
+                out.frames.append(a(put[b"a"]))
+                put[b"a"] += 1
+            out.batching = False
+            out.settle()
+        elif step == "turn":
+            written.turn()
+        elif step == "drain":
+            transport.drain()
+        sent += written.sent()
+        for tag, count in put.items():
+            got = numbers(sent, tag)
+            assert got == list(range(len(got)))
+            assert len(got) <= count
+    transport.stuck = False
+    transport.drain()
+    while written.streams.ready or written.clock.getDelayedCalls():
+        written.turn()
+    sent += written.sent()
+    assert {tag: len(numbers(sent, tag)) for tag in put} == put
+    assert out.waiting_bytes == 0
+    assert out.writable
+
+
+def test_what_waits_is_counted_in_bytes() -> None:
+    written = Written()
+    written.out.pauseProducing()
+    for number in range(10):
+        written.out.put(a(number, 95))
+        written.out.put_urgent(urgent(number, 45))
+    written.turn()
+    assert written.out.waiting_bytes == 10 * (100 + 50)
+    written.out.resumeProducing()
+    assert written.out.waiting_bytes == 0
+
+
+@pytest.mark.parametrize("lane", ["frames", "urgent"])
+def test_where_much_waits_nothing_more_is_read_and_at_the_bound_the_peer_is_cut(lane: str) -> None:
+    written = Written()
+    out = written.out
+    frame = (BULK, bytes(1 << 20))
+    put = out.put if lane == "frames" else out.put_urgent
+    out.pauseProducing()
+    for count in range(1, 1 + PEER_OUTPUT_MAX_BYTES // (1 << 20)):
+        put(frame)
+        written.turn()
+        assert out.crowded == (count > PEER_OUTPUT_PAUSE_BYTES >> 20)
+    assert written.cuts == 0
+    put(frame)
+    written.turn()
+    assert written.cuts == 1
+    assert written.transport.calls == ["abort"]
+    assert out.waiting_bytes == 0
+    put(frame)
+    written.turn()
+    assert written.cuts == 1
+    assert not out.frames
+    assert written.transport.writes == []
+
+
+def test_who_sends_hears_of_the_end_of_room_and_of_new_room() -> None:
+    written = Written()
+    written.transport.stuck = True
+    written.out.put(a(0, 10))
+    written.turn()
+    assert written.rooms == []
+    written.out.put(a(1, 100_000))
+    written.turn()
+    assert written.rooms == [False]
+    written.transport.drain()
+    assert written.rooms == [False, True]
+    # What a layer writes by itself may fill the transport too.
+    written.out.write_now(bytes(100_000))
+    assert written.rooms == [False, True, False]
+    written.transport.drain()
+    assert written.rooms == [False, True, False, True]
+
+
+def test_the_room_that_a_read_finds_is_told_at_its_end() -> None:
+    written = Written()
+    written.out.pauseProducing()
+    written.out.batching = True
+    written.out.resumeProducing()
+    assert written.rooms == [False]
+    written.out.frames.append(a(0))
+    written.out.batching = False
+    written.out.settle()
+    assert written.rooms == [False, True]
+    assert numbers(written.sent(), b"a") == [0]
+
+
+def test_what_is_sent_when_room_is_told_is_written_too() -> None:
+    written = Written()
+    waiting = deque(range(100))
+    written.transport.stuck = True
+
+    def produce() -> None:
+        while written.out.writable and waiting:
+            written.out.put(a(waiting.popleft(), 50_000))
+
+    written.out._on_room = produce
+    produce()
+    for _ in range(100):
+        written.turn()
+        written.transport.drain()
+    written.turn()
+    assert numbers(written.sent(), b"a") == list(range(100))
+
+
+def test_a_stream_is_not_asked_for_frames_while_the_peer_does_not_read() -> None:
+    written = Written()
+    written.out.pauseProducing()
+    stream = written.open(b"s", 100, 10)
+    written.turn()
+    assert stream.full
+    assert written.transport.writes == []
+    written.out.resumeProducing()
+    assert numbers(written.sent(), b"s") == list(range(100))

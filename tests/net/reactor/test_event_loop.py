@@ -1,0 +1,207 @@
+"""The door: whom it serves first, what becomes of reads and replies that it holds for a round, and when its turn ends."""
+
+from __future__ import annotations
+
+import select
+import socket
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.pubsub.channels import CHANNEL
+from tests.resp.exchange import EngineClient, request
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+BUSY_COUNT = 12
+REQUESTS = request("incr", "n") * 1000
+ANSWERED_MAX_BYTES = 1 << 20
+ACT = request("publish", "act", "now")
+
+
+class Served:
+    """Clients on sockets of their own, and the door that serves them."""
+
+    def __init__(self) -> None:
+        from hypercache.core._compiled import Door
+
+        self.node = EngineClient()
+        self.epoll = select.epoll()
+        self.door = Door(self.epoll.fileno())
+        self.tellings = 0
+        self.sockets: list[socket.socket] = []
+        self.sessions: dict[socket.socket, Session] = {}
+        self.numbers: dict[socket.socket, int] = {}
+        # What the door has left to the protocols.
+        self.unsent: list[bytes] = []
+        self.unrun: list[bytes] = []
+        self.push, self.dataReceived = self.unsent.append, self.unrun.append
+
+    def connect(self) -> socket.socket:
+        from hypercache.core._compiled import Line
+
+        near, far = socket.socketpair()
+        near.setblocking(False)
+        far.setblocking(False)
+        session = Session(len(self.sockets), self.node.keyspace, self.node.server, self.node.now_ms)
+        self.epoll.register(near.fileno(), select.EPOLLIN)
+        line = Line(engine_for(session, self.node.server.table, RequestParser()), self)
+        session.push = line.push
+        self.door.open(near.fileno(), line)
+        self.sockets += near, far
+        self.sessions[far], self.numbers[far] = session, near.fileno()
+        return far
+
+    def when_published(self, act: Callable[[], object]) -> None:
+        """Have something be done in the midst of a round, by whoever publishes to the channel ``act``."""
+        session = Session(-1, self.node.keyspace, self.node.server, self.node.now_ms)
+        session.push = lambda message: act()
+        self.node.server.channels.listen(session, (CHANNEL, b"act"))
+
+    def served(self, rest: bytes) -> None:
+        pytest.fail("all replies fit into the sockets")
+
+    def changed(self) -> None:
+        self.tellings += 1
+
+    def failed(self, error: Exception) -> None:
+        raise error
+
+    def close(self) -> None:
+        for each in self.sockets:
+            each.close()
+        self.epoll.close()
+
+
+@pytest.fixture
+def served() -> Iterator[Any]:
+    clients = Served()
+    yield clients
+    clients.close()
+
+
+def counted(client: socket.socket) -> int:
+    """Return how many replies have come."""
+    return client.recv(ANSWERED_MAX_BYTES).count(b":")
+
+
+def test_who_asks_for_little_is_served_before_who_sends_much_and_those_in_turn(served: Served) -> None:
+    busy = [served.connect() for _ in range(BUSY_COUNT)]
+    asking = served.connect()
+    for client in busy:
+        client.sendall(REQUESTS)
+    while (count := int(served.node.session.store.peek(b"n") or 0)) < BUSY_COUNT * 1000:
+        assert served.door.serve() == ()
+    for client in busy:
+        assert counted(client) == 1000
+        client.sendall(REQUESTS)
+    asking.sendall(request("get", "n"))
+    answered = [0] * BUSY_COUNT
+    served.door.serve()
+    assert asking.recv(100) == b"$%d\r\n%d\r\n" % (len(str(count)), count)
+    while sum(answered) < BUSY_COUNT * 1000:
+        for place, client in enumerate(busy):
+            if select.select([client], [], [], 0)[0]:
+                answered[place] += counted(client)
+        assert max(answered) - min(answered) <= 1000
+        served.door.serve()
+
+
+def test_each_of_many_clients_of_a_round_gets_its_own_replies(served: Served) -> None:
+    clients = [served.connect() for _ in range(100)]
+    for number, client in enumerate(clients):
+        # More than the door holds of either, and some requests are cut.
+        asked = request("echo", b"%d" % number * (20 * number)) * 2
+        client.sendall(asked[: -(number % 3) or None])
+    served.door.serve()
+    for number, client in enumerate(clients):
+        client.sendall(b"\r\n"[2 - number % 3 :])
+    while served.epoll.poll(0):
+        served.door.serve()
+    for number, client in enumerate(clients):
+        echoed = b"%d" % number * (20 * number)
+        assert client.recv(ANSWERED_MAX_BYTES) == b"$%d\r\n%b\r\n" % (len(echoed), echoed) * 2
+
+
+def test_a_message_comes_behind_the_replies_to_what_was_asked_before(served: Served) -> None:
+    first, second = served.connect(), served.connect()
+    served.when_published(lambda: served.sessions[first].push(b"+message\r\n"))
+    first.sendall(request("ping"))
+    second.sendall(ACT)
+    served.door.serve()
+    assert first.recv(100) == b"+PONG\r\n+message\r\n"
+
+
+def test_a_connection_that_leaves_the_door_within_a_round_loses_neither_replies_nor_requests(served: Served) -> None:
+    before, acting, behind = (served.connect() for _ in range(3))
+    answered = []
+
+    def close_both() -> None:
+        served.door.close(served.numbers[before])
+        served.door.close(served.numbers[behind])
+        answered.append(before.recv(100))
+
+    served.when_published(close_both)
+    before.sendall(request("ping"))
+    acting.sendall(ACT)
+    behind.sendall(request("incr", "n"))
+    served.door.serve()
+    assert answered == [b"+PONG\r\n"]
+    assert served.unrun == [request("incr", "n")]
+    assert served.node.session.store.peek(b"n") is None
+
+
+def test_replies_that_a_socket_does_not_take_are_left_to_its_protocol(served: Served) -> None:
+    client = served.connect()
+    reply = b"$1000\r\n%b\r\n" % (b"x" * 1000)
+    asked = 0
+    while not served.unsent:
+        client.sendall(request("echo", b"x" * 1000))
+        asked += 1
+        served.door.serve()
+    assert client.recv(ANSWERED_MAX_BYTES) + b"".join(served.unsent) == reply * asked
+    client.sendall(request("ping"))
+    assert served.door.serve() == [(served.numbers[client], select.EPOLLIN)]
+
+
+def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
+    """Return a client that asks again whenever it is served, which takes 2 ms."""
+    client = served.connect()
+
+    def ask_again() -> None:
+        time.sleep(0.002)
+        act()
+        client.sendall(asked + ACT)
+
+    served.when_published(ask_again)
+    client.sendall(asked + ACT)
+    return client
+
+
+def test_a_turn_lasts_as_long_as_it_may(served: Served) -> None:
+    client = ask_for_ever(served, b"")
+    began = time.monotonic()
+    served.door.serve(0.05)
+    assert time.monotonic() - began >= 0.05
+    assert counted(client) <= 26
+
+
+def test_a_turn_is_short_where_something_was_put_off_to_its_end(served: Served) -> None:
+    client = ask_for_ever(served, b"", lambda: served.door.end_within(0))
+    served.door.serve(60)
+    assert counted(client) == 1
+
+
+def test_changes_are_told_once_at_the_end_of_a_turn_which_they_make_short(served: Served) -> None:
+    served.node.keyspace.start_journals(lambda _: None)
+    client = ask_for_ever(served, request("set", "a", 1))
+    served.connect().sendall(request("set", "b", 1))
+    for turns in (1, 2):
+        served.door.serve(60)
+        assert (counted(client), served.tellings) == (1, turns)

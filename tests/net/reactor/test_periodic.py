@@ -1,0 +1,121 @@
+"""What is done again and again."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import Clock
+
+import hypercache
+from hypercache.limits import DUTY_REPORTS_SECONDS
+from hypercache.net.reactor.periodic import Duty
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")
+
+
+def test_a_duty_that_fails_is_done_again(logged: Sequence[dict[str, Any]]) -> None:
+    clock, times = Clock(), []
+
+    def work() -> Deferred[None] | None:
+        times.append(clock.seconds())
+        if len(times) == 1:
+            raise NO_DESCRIPTOR
+        return fail(NO_DESCRIPTOR) if len(times) == 2 else None
+
+    duty = Duty(work, clock)
+    duty.start(1.0)
+    clock.pump([1.0] * 3)
+    assert times == [0, 1, 2, 3]
+    assert duty.running
+    duty.stop()
+    clock.advance(5)
+    assert len(times) == 4
+    assert [event["log_failure"].value for event in logged] == [NO_DESCRIPTOR]
+
+
+def test_a_fault_that_lasts_is_told_now_and_then(logged: Sequence[dict[str, Any]]) -> None:
+    clock = Clock()
+    duty = Duty(lambda: 1 / 0, clock)
+    duty.start(0.5)
+    clock.pump([0.5] * int(2 * DUTY_REPORTS_SECONDS))
+    assert len(logged) == 2
+
+
+def test_an_answer_that_comes_later_is_waited_for() -> None:
+    clock, answers = Clock(), []
+
+    def work() -> Deferred[None]:
+        answers.append(Deferred())
+        return answers[-1]
+
+    duty = Duty(work, clock)
+    duty.start(1.0, now=False)
+    clock.pump([1.0] * 3)
+    assert len(answers) == 1
+    answers[0].errback(NO_DESCRIPTOR)
+    clock.pump([1.0] * 2)
+    assert len(answers) == 2
+
+
+def test_times_that_have_passed_are_left_out() -> None:
+    clock, times = Clock(), []
+    duty = Duty(lambda: times.append(clock.seconds()), clock)
+    duty.start(1.0)
+    clock.advance(3.5)
+    clock.pump([0.25] * 8)
+    assert times == [0, 3.5, 4, 5]
+
+
+def test_a_duty_may_stop_itself_and_be_begun_anew() -> None:
+    clock, times = Clock(), []
+
+    def work() -> None:
+        times.append(clock.seconds())
+        duty.stop()
+
+    duty = Duty(work, clock)
+    duty.start(1.0, now=False)
+    clock.pump([1.0] * 3)
+    assert (times, duty.running) == ([1], False)
+    duty.start(1.0)
+    assert (times, duty.running) == ([1, 3], False)
+    assert not clock.getDelayedCalls()
+
+
+def test_what_an_earlier_start_waits_for_begins_nothing_in_a_later_one() -> None:
+    clock, answers = Clock(), []
+
+    def work() -> Deferred[None]:
+        answers.append(Deferred())
+        return answers[-1]
+
+    duty = Duty(work, clock)
+    duty.start(1.0)
+    duty.stop()
+    duty.start(1.0)
+    for answer in answers:
+        answer.callback(None)
+    assert len(clock.getDelayedCalls()) == 1
+
+
+def test_every_periodic_duty_of_the_project_is_one_that_no_exception_ends() -> None:
+    sources = Path(hypercache.__file__).parent.rglob("*.py")
+    assert not [path.name for path in sources if "import LoopingCall" in path.read_text()]
+
+
+def test_duties_of_one_interval_are_done_at_the_same_moments() -> None:
+    clock: Any = Clock()
+    clock.began = 7.0
+    clock.advance(7.0625)
+    done: list[tuple[str, float]] = []
+    for name in "ab":
+        Duty(lambda name=name: done.append((name, clock.seconds())), clock).start(0.25, now=False)
+        clock.advance(0.0625)
+    clock.pump([0.0625] * 12)
+    assert done[-4:] == [("a", 7.5), ("b", 7.5), ("a", 7.75), ("b", 7.75)]

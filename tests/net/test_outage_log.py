@@ -1,0 +1,66 @@
+"""What fails all the time, or every other time, does not fill the log; that it begins, and that it is over, is told at once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+from twisted.logger import Logger, LogLevel, formatEvent
+
+from hypercache.limits import OUTAGE_CHANGED_SECONDS, OUTAGE_REPEATED_SECONDS
+from hypercache.net.outage_log import Outage
+
+
+class Watched:
+    def __init__(self) -> None:
+        self.events: list[dict[str, Any]] = []
+        self.clock = Clock()
+        observer: Any = self.events.append
+        self.outage = Outage(Logger(namespace="test", observer=observer), self.clock, "it fails", "it works again")
+
+    @property
+    def lines(self) -> list[str]:
+        return [formatEvent(event) for event in self.events]
+
+
+@pytest.fixture
+def watched() -> Watched:
+    return Watched()
+
+
+def test_an_outage_has_a_line_at_its_beginning_one_now_and_then_and_one_at_its_end(watched: Watched) -> None:
+    watched.outage.worked()
+    for _ in range(3000):
+        watched.outage.failed("the server\n\tis away")
+        watched.clock.advance(0.01)
+    assert watched.lines == ["it fails: the server is away"]
+    watched.clock.advance(OUTAGE_REPEATED_SECONDS)
+    watched.outage.failed("the server is away")
+    assert watched.lines[1:] == ["it fails: the server is away (3000 times since this was last said)"]
+    for _ in range(2):
+        watched.outage.worked()
+    assert watched.lines[2:] == ["it works again"]
+    watched.clock.advance(OUTAGE_CHANGED_SECONDS)
+    watched.outage.failed("the server is away")
+    assert watched.lines[3:] == ["it fails: the server is away"]
+
+
+def test_another_reason_is_told_sooner_than_the_same(watched: Watched) -> None:
+    watched.outage.failed("away")
+    watched.outage.failed("no rights")
+    watched.clock.advance(OUTAGE_CHANGED_SECONDS)
+    watched.outage.failed("away")
+    assert watched.lines == ["it fails: away"]
+    watched.outage.failed("no rights", LogLevel.error)
+    assert watched.lines[1:] == ["it fails: no rights (3 times since this was last said)"]
+    assert watched.events[-1]["log_level"] is LogLevel.error
+
+
+def test_what_fails_every_other_time_has_few_lines(watched: Watched) -> None:
+    for _ in range(1000):
+        watched.outage.failed("away")
+        watched.outage.worked()
+        watched.clock.advance(OUTAGE_CHANGED_SECONDS / 100)
+    assert len(watched.lines) == 20
+    assert watched.lines[:2] == ["it fails: away", "it works again"]

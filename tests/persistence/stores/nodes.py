@@ -1,0 +1,248 @@
+"""What the tests of local persistence share: a node's stores on a simulated disk, whose waiting is done by hand."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.task import Clock
+
+from hypercache.changes.dispatcher import Changes
+from hypercache.config import load_settings
+from hypercache.persistence.stores.records import StoreReader
+from hypercache.roles.wiring.persistence import LocalPersistence
+from hypercache.store import Keyspace
+from hypercache.testing.sim.disk import SimulatedDisk
+from hypercache.wire.messages import ReplicateData
+from tests.resp.exchange import EngineClient
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.persistence.disk import Disk
+    from hypercache.store import Store
+
+NODE = 7
+EPOCH_MS = 1_700_000_000_000
+
+Held = dict[bytes, tuple[bytes, int, int]]
+"""Value, deadline and stamp by key."""
+
+
+class Jobs:
+    """A journal that does nothing until it is told to."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = deque()
+        self.stopped = False
+
+    def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], None]) -> None:
+        self.waiting.append((work, done))
+
+    def write(self, storage: Any, batch: Any, done: Callable[[Any, BaseException | None], None]) -> None:
+        self.run(partial(storage.write, batch), done)
+
+    def stop(self) -> None:
+        self.stopped = True
+        self.waiting.clear()
+
+    def work(self) -> bool:
+        """Do one thing; False where there is nothing to do."""
+        if not self.waiting:
+            return False
+        work, done = self.waiting.popleft()
+        result, fault = None, None
+        try:
+            result = work()
+        except Exception as error:
+            fault = error
+        done(result, fault)
+        return True
+
+
+class Identity:
+    manifests_count = True
+
+    def __init__(self, boot: int, node_id: int = NODE) -> None:
+        self.boot = boot
+        self.node_id = node_id
+
+
+class StoreNode:
+    """The stores of one start of a node.
+
+    Args:
+        disk: its disk.
+        settings: ``persistence.…`` without the section's name.
+        boot: the number of the start.
+        clock: the time.
+        node_id: who it is.
+        tick: how much time each look at the timer takes, in seconds.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        *settings: str,
+        boot: int = 1,
+        clock: Clock | None = None,
+        node_id: int = NODE,
+        tick: float = 0.0,
+        start: bool = True,
+    ) -> None:
+        self.disk = disk
+        self.clock = clock or Clock()
+        self.failures: list[BaseException] = []
+        self.stops = 0
+        self.journal, self.own_journal = Jobs(), Jobs()
+        self.keyspace = Keyspace(origin=node_id, rng=random.Random(1))
+        self.keyspace.advance(self.now_ms)
+        self.changes = Changes(self.keyspace, self.clock)
+        self._tick = tick
+        self._ticks = 0
+        self.kept = LocalPersistence(
+            load_settings("", [f"persistence.{each}" for each in settings]).persistence,
+            Identity(boot, node_id),  # type: ignore[arg-type]
+            self.keyspace,
+            self.changes,
+            data_dir=Path("unused"),
+            reactor=self.clock,
+            failed=self.failures.append,
+            stop=self._stop,
+            wall=lambda: self.now_ms / 1000,
+            timer=self._timer,
+            make_disk=lambda _: disk,
+            make_journals=lambda _: (self.journal, self.own_journal),  # type: ignore[arg-type, return-value]
+        )
+        self.loaded: list[Any] = []
+        if start:
+            self.start()
+
+    def _timer(self) -> float:
+        self._ticks += 1
+        return self.clock.seconds() + self._ticks * self._tick
+
+    def _stop(self) -> None:
+        self.stops += 1
+
+    @property
+    def now_ms(self) -> int:
+        return EPOCH_MS + int(self.clock.seconds() * 1000)
+
+    @property
+    def store(self) -> Store:
+        store = self.keyspace.by_name("default")
+        assert store is not None
+        return store
+
+    def start(self) -> None:
+        """Read what there is, to the end; raise why that failed."""
+        self.begin()
+        while not self.loaded:
+            self.clock.advance(0)
+        if self.loaded[0] is not None:
+            self.loaded[0].raiseException()
+
+    def begin(self) -> None:
+        self.kept.start().addBoth(self.loaded.append)
+
+    def turn(self) -> None:
+        """End a turn of the reactor, and wait for no disk."""
+        self.keyspace.advance(self.now_ms)
+        self.changes.poke()
+        self.clock.advance(0)
+        self.clock.advance(0)
+
+    def work(self) -> None:
+        """Do all that waits for the disk."""
+        self.clock.advance(0)
+        while self.journal.work() or self.own_journal.work():
+            self.clock.advance(0)
+
+    def settle(self) -> None:
+        self.turn()
+        self.work()
+
+    def pass_time(self, seconds: float) -> None:
+        """Let time pass, a little at a time, and the disk keep up."""
+        for _ in range(int(seconds * 10)):
+            self.clock.advance(0.1)
+            self.keyspace.advance(self.now_ms)
+            self.work()
+
+    def save(self) -> str | None:
+        told: list[str | None] = []
+        self.kept.save(told.append, hurried=True)
+        while not told:
+            self.clock.advance(0.01)
+            self.work()
+        return told[0]
+
+    def stop(self) -> None:
+        stopped: list[Any] = []
+        self.kept.stop().addBoth(stopped.append)
+        while not stopped:
+            self.clock.advance(0.01)
+            self.work()
+
+    def again(self, *settings: str, boot: int = 2, disk: Disk | None = None) -> StoreNode:
+        """Return the next start on what the disk has."""
+        return StoreNode(disk or self.disk, *settings, boot=boot, clock=self.clock)
+
+    def held(self, name: str = "default") -> Held:
+        store = self.keyspace.by_name(name)
+        assert store is not None
+        return held_by(store)
+
+
+def client_of(node: StoreNode) -> EngineClient:
+    """Return a client of a node's stores; a write ends no turn by itself."""
+    client = EngineClient()
+    client.keyspace = client.server.keyspace = node.keyspace
+    client.server.saving = node.kept
+    client.now_ms = node.now_ms
+    client.connect()
+    return client
+
+
+def held_by(store: Store) -> Held:
+    found = {}
+    for key in list(store.keys()):
+        record = store.record(key)
+        if record is not None:
+            found[key] = record.value, record.deadline, record.stamp
+    return found
+
+
+def copied(disk: Disk) -> SimulatedDisk:
+    """Return a disk that holds the same, all of it durable."""
+    other = SimulatedDisk()
+    for name in disk.names():
+        file = other.create(name)
+        file.append(disk.read(name, 0, disk.size(name)))
+        file.sync()
+    other.sync()
+    return other
+
+
+def records_in(disk: Disk, name: str) -> list[ReplicateData]:
+    """Return the records of a file, which is sound up to its reserved zeros."""
+    size = len(disk.read(name, 0, disk.size(name)).rstrip(b"\0"))
+    found: list[ReplicateData] = []
+    for offset, run in StoreReader(disk, name):
+        if isinstance(run, list):
+            found += [event.message for event in run]  # type: ignore[misc]
+        if offset + 64 >= size:
+            break
+    return found
+
+
+def log_files(disk: Disk) -> list[str]:
+    return sorted(name for name in disk.names() if name.startswith("log-"))
+
+
+def snapshot_files(disk: Disk) -> list[str]:
+    return sorted(name for name in disk.names() if name.startswith("snapshot-"))

@@ -1,0 +1,463 @@
+"""The log of a node's own stores: what is written, when it is durable, who waits for it, and a disk that fails."""
+
+from __future__ import annotations
+
+import errno
+import os
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.errors import StorageError
+from hypercache.persistence.stores.fsync_guard import MISCONF
+from hypercache.persistence.stores.log import NOT_KEPT
+from hypercache.resp.replies import error
+from hypercache.testing.sim.disk import SimulatedDisk
+from tests.persistence.stores.nodes import StoreNode, client_of, copied, log_files, records_in
+from tests.store.large_values import CHANGES
+
+if TYPE_CHECKING:
+    from hypercache.wire.messages import ReplicateData
+
+ALWAYS = ("mode=log", "fsync=always", "segment=65536")
+EVERYSEC = ("mode=log", "fsync=everysec", "segment=65536")
+
+
+def told(disk: SimulatedDisk) -> list[ReplicateData]:
+    return [record for name in log_files(disk) for record in records_in(disk, name)]
+
+
+class Door:
+    """A client whose replies wait; what is written to it so far."""
+
+    def __init__(self, node: StoreNode) -> None:
+        self.client = client_of(node)
+        self.out = b""
+        self.client.on_ready = self._ready
+
+    def send(self, *words: bytes | str | int) -> None:
+        self.out += self.client.run(*words)
+
+    def _ready(self) -> None:
+        self.out += self.client.raw(b"")
+
+    def take(self) -> bytes:
+        taken, self.out = self.out, b""
+        return taken
+
+
+def test_a_turn_is_one_write_and_one_sync() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    writes, syncs = disk.writes, disk.syncs
+    for number in range(100):
+        node.store.put(b"%d" % number, b"value")
+        node.keyspace.by_index(2).put(b"%d" % number, b"value")  # type: ignore[union-attr]
+    node.settle()
+    assert (disk.writes - writes, disk.syncs - syncs) == (1, 1)
+    assert len(told(disk)) == 200
+
+
+def test_a_key_that_changes_often_is_written_once_a_turn_as_it_is_then() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    for number in range(100):
+        node.store.put(b"key", b"%d" % number)
+    node.settle()
+    assert [record.value for record in told(disk)] == [b"99"]
+
+
+def test_replies_to_writes_wait_for_the_disk_and_reads_do_not() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    writer, reader = Door(node), Door(node)
+    writer.send("set", "key", "value")
+    assert writer.take() == b""
+    reader.send("get", "key")
+    assert reader.take() == b"$5\r\nvalue\r\n"
+    node.turn()
+    assert writer.take() == b""
+    syncs = node.disk.syncs  # type: ignore[attr-defined]
+    node.work()
+    assert writer.take() == b"+OK\r\n"
+    assert node.disk.syncs == syncs + 1  # type: ignore[attr-defined]
+    # What changed nothing waits for nothing, once all is durable.
+    writer.send("setnx", "key", "other")
+    assert writer.take() == b":0\r\n"
+
+
+def test_writes_that_come_while_the_disk_works_share_the_next_sync() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    doors = [Door(node) for _ in range(10)]
+    doors[0].send("set", "first", "value")
+    node.turn()
+    syncs = node.disk.syncs  # type: ignore[attr-defined]
+    for number, door in enumerate(doors[1:]):
+        door.send("set", f"key{number}", "value")
+        node.turn()
+    assert node.journal.work()
+    assert doors[0].take() == b"+OK\r\n"
+    assert [door.take() for door in doors[1:]] == [b""] * 9
+    node.work()
+    assert [door.take() for door in doors[1:]] == [b"+OK\r\n"] * 9
+    assert node.disk.syncs == syncs + 2  # type: ignore[attr-defined]
+
+
+def test_a_write_of_the_same_turn_is_not_acknowledged_by_a_sync_that_ends_before_the_turn_does() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    first, second = Door(node), Door(node)
+    first.send("set", "a", "1")
+    node.turn()
+    second.send("set", "b", "2")
+    # The disk has done with the first before the turn of the second is over.
+    assert node.journal.work()
+    assert first.take() == b"+OK\r\n"
+    assert second.take() == b""
+    disk = copied(node.disk)
+    assert node.again(*ALWAYS, disk=disk).held().keys() == {b"a"}
+    node.work()
+    assert second.take() == b"+OK\r\n"
+
+
+def test_every_second_what_was_written_is_made_durable_and_nobody_waits() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *EVERYSEC)
+    door = Door(node)
+    door.send("set", "key", "value")
+    assert door.take() == b"+OK\r\n"
+    syncs = disk.syncs
+    node.turn()
+    assert len(told(disk)) == 1
+    node.clock.advance(0.5)
+    assert not node.journal.waiting
+    node.clock.advance(0.6)
+    assert len(node.journal.waiting) == 1
+    # While the disk works nothing is appended: the kernel would have the loop wait.
+    door.send("set", "key", "other")
+    node.turn()
+    assert len(told(disk)) == 1
+    node.work()
+    assert disk.syncs == syncs + 1
+    assert len(told(disk)) == 2
+    node.pass_time(1.5)
+    assert disk.syncs == syncs + 2
+    node.pass_time(5)
+    assert disk.syncs == syncs + 2
+
+
+def test_with_fsync_no_nothing_is_made_durable_until_a_segment_ends() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", "fsync=no", "segment=4096")
+    syncs = disk.syncs
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.pass_time(10)
+    assert disk.syncs == syncs
+    for number in range(8):
+        node.store.put(b"key%d" % number, b"v" * 1000)
+        node.settle()
+    assert disk.syncs > syncs
+    assert len(log_files(disk)) == 3
+
+
+def test_a_change_of_the_deadline_of_a_long_value_does_not_write_the_value_again() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    node.store.put(b"long", b"x" * 5000)
+    node.store.put(b"short", b"x")
+    node.settle()
+    for key in (b"long", b"short"):
+        node.store.set_deadline(key, node.now_ms + 5000)
+    node.settle()
+    changes = told(disk)[2:]
+    assert sorted((record.key, record.value) for record in changes) == [(b"long", b""), (b"short", b"x")]
+    again = node.again(*ALWAYS)
+    assert again.held() == node.held()
+
+
+def test_a_key_that_was_evicted_before_it_was_written_does_not_come_back_with_its_old_value() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    node.store.put(b"key", b"old")
+    node.settle()
+    node.store.put(b"key", b"new")
+    node.store.table.delete(b"key")
+    node.settle()
+    assert node.again(*ALWAYS).held() == {}
+
+
+def test_what_comes_from_other_nodes_is_written_too() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    stamp = (node.now_ms << 16) << 64 | 9
+    node.store.apply_put(b"theirs", b"value", node.now_ms + 5000, stamp)
+    node.store.apply_put(b"deleted", b"value", 0, stamp)
+    node.settle()
+    node.store.apply_delete(b"deleted", stamp + (1 << 64))
+    node.settle()
+    again = node.again(*ALWAYS)
+    assert again.held() == {b"theirs": (b"value", node.now_ms + 5000, stamp)}
+    assert again.store.tombstone(b"deleted") == stamp + (1 << 64)
+
+
+def test_a_flush_is_one_record_and_what_was_before_does_not_come_back() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    for number in range(50):
+        node.store.put(b"%d" % number, b"value")
+    node.settle()
+    node.store.put(b"in the same turn", b"before")
+    node.store.flush()
+    node.store.put(b"behind", b"x")
+    node.settle()
+    assert len(told(disk)) == 52
+    again = node.again(*ALWAYS)
+    assert again.held().keys() == {b"behind"}
+    assert len(again.store) == 1
+
+
+def test_the_reply_to_a_flush_waits_for_the_disk() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    door, other = Door(node), Door(node)
+    door.send("set", "key", "value")
+    node.settle()
+    door.take()
+    door.send("flushdb")
+    other.send("flushdb")
+    assert (door.take(), other.take()) == (b"", b"")
+    node.settle()
+    assert (door.take(), other.take()) == (b"+OK\r\n", b"+OK\r\n")
+    assert node.again(*ALWAYS).held() == {}
+
+
+def test_the_reply_to_a_command_that_writes_to_another_store_waits_for_the_disk() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    door = Door(node)
+    door.send("set", "key", "value")
+    node.settle()
+    door.take()
+    door.send("copy", "key", "key", "db", 3)
+    assert door.take() == b""
+    node.settle()
+    assert door.take() == b":1\r\n"
+    assert node.again(*ALWAYS).held("db3").keys() == {b"key"}
+
+
+def test_on_a_full_disk_writes_are_refused_reads_served_and_it_goes_on_when_there_is_room() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    waiting, later, reader = Door(node), Door(node), Door(node)
+    disk.full = True
+    waiting.send("set", "a", "1")
+    node.settle()
+    # It has run; nobody can say yet what becomes of it.
+    assert waiting.take() == error(NOT_KEPT)
+    assert node.kept.figures()["aof_last_write_status"] == "err"
+    later.send("set", "b", "2")
+    node.settle()
+    assert later.take() == error(MISCONF)
+    later.send("del", "a")
+    node.settle()
+    assert later.take() == error(MISCONF)
+    # Nobody reads what was refused.
+    reader.send("mget", "a", "b")
+    assert reader.take() == b"*2\r\n$1\r\n1\r\n$-1\r\n"
+    node.pass_time(3)
+    assert node.failures == []
+    disk.full = False
+    node.pass_time(1.5)
+    assert node.kept.figures()["aof_last_write_status"] == "ok"
+    later.send("set", "c", "3")
+    node.settle()
+    assert later.take() == b"+OK\r\n"
+    # Refused, but not half: what is served now is what a restart finds.
+    assert node.again(*ALWAYS).held() == node.held()
+
+
+def test_on_a_disk_that_is_full_for_another_segment_the_one_before_goes_on_later() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", "fsync=always", "segment=4096")
+    node.store.put(b"a", b"v" * 3000)
+    node.settle()
+    disk.full = True
+    node.store.put(b"b", b"v" * 3000)
+    node.settle()
+    assert node.kept.figures()["aof_last_write_status"] == "err"
+    disk.full = False
+    node.pass_time(1.5)
+    assert node.again("mode=log").held() == node.held()
+
+
+@pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
+@pytest.mark.parametrize("command", ["save", "bgsave", "bgrewriteaof"])
+def test_on_a_full_disk_who_asks_for_a_snapshot_hears_why_there_is_none(settings: tuple[str, ...], command: str) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *settings)
+    disk.full = True
+    node.store.put(b"key", b"value")
+    # Asked for before anybody knows it, and after.
+    told: list[str | None] = []
+    node.kept.save(told.append)
+    node.settle()
+    assert [str(each).rpartition(": ")[2] for each in told] == ["the disk is full"]
+    door = Door(node)
+    door.send(command)
+    assert door.take() == error(f"ERR simulated/{log_files(disk)[-1]} cannot grow: the disk is full")
+    assert node.kept.figures()["rdb_bgsave_in_progress"] == 0
+    disk.full = False
+    node.pass_time(1.5)
+    assert node.save() is None
+
+
+def test_an_orderly_stop_with_a_snapshot_ends_on_a_full_disk_too() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    disk.full = True
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.kept.shutdown(save=True)
+    node.stop()
+    assert node.journal.stopped
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.EROFS])
+@pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
+def test_where_the_system_denies_the_next_file_the_log_goes_on_in_the_present_one(
+    settings: tuple[str, ...], number: int, log_lines: list[str]
+) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *settings, "segment=4096")
+    door = Door(node)
+    disk.denied = number
+    for key in range(20):
+        door.send("set", f"key{key}", "v" * 1000)
+        node.settle()
+        assert door.take() == b"+OK\r\n"
+        node.pass_time(0.3)
+    assert len(log_files(disk)) == 1
+    figures = node.kept.figures()
+    reason = f"simulated/log-0000000002.hc cannot be made: {os.strerror(number)}"
+    assert (figures["aof_last_write_status"], figures["hypercache_log_fault"]) == ("err", reason)
+    door.send("save")
+    node.work()
+    assert door.take() == error(f"ERR {reason}")
+    told = f"{reason}; the log goes on in the file before, and this is tried again"
+    assert log_lines.count(told) == 1
+    disk.denied = 0
+    assert node.again(*settings, disk=copied(disk)).held() == node.held()
+    node.pass_time(1.5)
+    door.send("set", "last", "v")
+    node.settle()
+    assert len(log_files(disk)) == 2
+    figures = node.kept.figures()
+    assert (figures["aof_last_write_status"], figures["hypercache_log_fault"]) == ("ok", "")
+    assert node.failures == []
+    assert node.again(*settings).held() == node.held()
+
+
+def test_a_disk_that_was_full_and_gives_no_other_file_then_is_written_to_again() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", "fsync=always", "segment=4096")
+    node.store.put(b"a", b"v" * 3000)
+    node.settle()
+    disk.full = True
+    node.store.put(b"b", b"v" * 3000)
+    node.settle()
+    disk.full, disk.denied = False, errno.EMFILE
+    node.pass_time(3)
+    assert not node.kept.figures()["hypercache_log_pending_keys"]
+    disk.denied = 0
+    assert node.again("mode=log", disk=copied(disk)).held() == node.held()
+    # Who asks for a snapshot has it tried again.
+    assert node.save() is None
+    assert node.kept.figures()["aof_last_write_status"] == "ok"
+
+
+@pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
+def test_a_failed_sync_ends_the_process_and_nothing_is_written_any_more(settings: tuple[str, ...]) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *settings)
+    door = Door(node)
+    disk.fail_syncs = 1
+    door.send("set", "key", "value")
+    node.settle()
+    node.pass_time(1.5)
+    assert [type(each) for each in node.failures] == [StorageError]
+    writes = disk.writes
+    node.store.put(b"other", b"value")
+    node.settle()
+    node.pass_time(1.5)
+    assert disk.writes == writes
+    if settings is ALWAYS:
+        assert door.take() == b""
+
+
+def test_a_large_turn_is_written_in_several_batches_and_acknowledged_when_all_of_them_are_durable() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", "fsync=always", "segment=8mb")
+    door = Door(node)
+    writes = disk.writes
+    words: list[bytes] = []
+    for number in range(6):
+        words += [b"key%d" % number, b"v" * 500_000]
+    door.send("mset", *words)
+    node.turn()
+    done = 0
+    while door.out == b"":
+        assert node.journal.work()
+        done += 1
+    assert door.take() == b"+OK\r\n"
+    assert disk.writes - writes == done == 2
+    assert node.again("mode=log").held() == node.held()
+
+
+def test_a_store_made_later_is_guarded_too() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    door = Door(node)
+    door.send("select", 5)
+    assert door.take() == b"+OK\r\n"
+    door.send("set", "key", "value")
+    assert door.take() == b""
+    node.settle()
+    assert door.take() == b"+OK\r\n"
+
+
+def test_stop_writes_what_is_left_and_says_that_it_is_all() -> None:
+    node = StoreNode(SimulatedDisk(), *EVERYSEC)
+    node.store.put(b"key", b"value")
+    node.stop()
+    assert node.journal.stopped
+    again = node.again(*EVERYSEC)
+    assert again.held() == node.held()
+    assert again.kept.complete
+
+
+def test_a_stop_on_a_full_disk_does_not_say_that_it_is_all() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *EVERYSEC)
+    disk.full = True
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.stop()
+    disk.full = False
+    assert not node.again(*EVERYSEC).kept.complete
+
+
+@pytest.mark.parametrize("saved", [False, True])
+@pytest.mark.parametrize("kind", CHANGES)
+def test_a_small_change_of_a_long_value_is_written_as_its_command(kind: str, saved: bool) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    client = client_of(node)
+    make, changes = CHANGES[kind]
+    client.run(*make)
+    node.settle()
+    before = len(told(disk))
+    for number, change in enumerate(changes):
+        assert not client.run(*change).startswith(b"-")
+        if saved and not number:
+            # What is frozen is one of the states between which the log has commands.
+            node.save()
+        if number % 2:
+            node.settle()
+    node.settle()
+    written = told(disk) if saved else told(disk)[before:]
+    assert sum(len(record.value) for record in written) < 1000
+    assert node.again(*ALWAYS).held() == node.held()

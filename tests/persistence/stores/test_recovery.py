@@ -1,0 +1,479 @@
+"""What a restart finds of a node's own stores, and what it refuses."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.errors import ConfigurationError, LogDamagedError
+from hypercache.persistence.segments import segment_name
+from hypercache.persistence.stores import records
+from hypercache.persistence.stores.records import Batch
+from hypercache.persistence.stores.segments import StoreSegments, snapshot_name
+from hypercache.testing.sim.disk import SimulatedDisk
+from hypercache.values import Encoded
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.wire.inspector import Inspection
+from hypercache.wire.messages import LogBatch
+from tests.persistence.stores.nodes import EPOCH_MS, NODE, StoreNode, client_of, copied, log_files, snapshot_files
+from tests.store.counters import Counter
+
+if TYPE_CHECKING:
+    from hypercache.persistence.disk import Disk
+    from hypercache.store import Store
+
+LOG = ("mode=log", "fsync=always", "segment=65536")
+
+
+def written(*settings: str, turns: int = 3) -> StoreNode:
+    node = StoreNode(SimulatedDisk(), *(settings or LOG))
+    for turn in range(turns):
+        for key in range(4):
+            node.store.put(b"%d:%d" % (turn, key), b"value of %d" % key)
+        node.settle()
+    return node
+
+
+def last_batch_at(disk: Disk, name: str) -> tuple[int, int]:
+    """Return where the last batch begins that holds something, and where the file's content ends."""
+    data = disk.read(name, 0, disk.size(name)).rstrip(b"\0")
+    mark = LogBatch(0).encode_frame()[:10]
+    last = data.rfind(mark)
+    return data.rfind(mark, 0, last) + 22, last + 22
+
+
+def test_a_restart_finds_values_deadlines_stamps_deletions_and_floors_as_they_were() -> None:
+    node = written()
+    store = node.store
+    store.put(b"until", b"x", node.now_ms + 60_000)
+    store.put(b"longer", b"y" * 3000)
+    node.settle()
+    store.set_deadline(b"longer", node.now_ms + 90_000)
+    store.delete(b"0:1")
+    node.settle()
+    other = node.keyspace.by_index(3)
+    assert other is not None
+    other.put(b"before", b"1")
+    node.settle()
+    other.flush()
+    other.put(b"after", b"2")
+    node.settle()
+    before, tombstone, floor = node.held(), store.tombstone(b"0:1"), other.floor
+    assert before[b"longer"][1] == node.now_ms + 90_000
+
+    again = node.again(*LOG, disk=copied(node.disk))
+    assert again.held() == before
+    assert again.store.tombstone(b"0:1") == tombstone != 0
+    assert again.held("db3").keys() == {b"after"}
+    assert again.keyspace.stores["db3"].floor == floor != 0
+    assert again.store.stamp >= max(stamp for _, _, stamp in before.values())
+
+
+@pytest.mark.parametrize("saved", [False, True])
+def test_a_restart_finds_what_records_and_deletions_have_seen(saved: bool) -> None:
+    def define(node: StoreNode) -> Store:
+        node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, arbiter=object())
+        return node.keyspace.stores["shared"]
+
+    node = written(turns=0)
+    store = define(node)
+    stamp = store.next_stamp()
+    for key, value in ((b"small", b"v"), (b"large", b"v" * 3_000_000), (b"gone", b"v")):
+        store.apply_version(key, value, 0, stamp, {5: stamp >> 64, 6: 17})
+        store.put(key, value)
+    store.delete(b"gone")
+    store.put(b"ours", b"v")
+    node.settle()
+    if saved:
+        node.save()
+        store.put(b"small", b"w")
+        node.settle()
+    before = {key: store.version(key) for key in (b"small", b"large", b"gone", b"ours")}
+    assert all(each is not None and len(each.vector) == (1 if key == b"ours" else 3) for key, each in before.items())
+    again = define(node.again(*LOG, disk=copied(node.disk)))
+    assert {key: again.version(key) for key in before} == before
+
+
+def test_what_has_expired_by_the_restart_is_gone_and_a_deadline_that_was_taken_back_counts() -> None:
+    node = written(turns=0)
+    node.store.put(b"short", b"x", node.now_ms + 1_000)
+    node.store.put(b"saved", b"y" * 3000, node.now_ms + 1_000)
+    node.settle()
+    node.store.set_deadline(b"saved", 0)
+    node.settle()
+    node.clock.advance(10)
+    again = node.again(*LOG)
+    assert again.held().keys() == {b"saved"}
+    assert again.held()[b"saved"][1] == 0
+
+
+def test_a_clock_that_went_back_does_not_make_new_stamps_older_than_what_is_found() -> None:
+    node = StoreNode(SimulatedDisk(), *LOG)
+    node.store.observe((EPOCH_MS + 50_000) << 80)
+    node.store.put(b"key", b"old")
+    node.settle()
+    again = node.again(*LOG)
+    again.store.put(b"key", b"new")
+    again.settle()
+    assert again.again(*LOG, boot=3).held()[b"key"][0] == b"new"
+
+
+def test_stores_that_nobody_has_defined_are_kept_aside_until_they_are() -> None:
+    node = written(turns=0)
+    policy = node.keyspace.policy
+    node.keyspace.define("orders", maxmemory=0, policy=policy, ttl_ms=0)
+    node.keyspace.define("carts", maxmemory=0, policy=policy, ttl_ms=0)
+    for name in ("orders", "carts"):
+        node.keyspace.stores[name].put(b"key", name.encode())
+    node.settle()
+    node.save()
+    again = node.again(*LOG)
+    assert again.keyspace.named("orders") is None
+    assert again.keyspace.aside.keys() == {"orders", "carts"}
+    assert again.save() is None
+    third = again.again(*LOG, boot=3)
+    assert third.keyspace.define("orders", maxmemory=0, policy=policy, ttl_ms=0)
+    assert third.held("orders")[b"key"][0] == b"orders"
+    # A store of the same name that was made later begins empty.
+    floor = third.store.next_stamp()
+    assert third.keyspace.define("carts", maxmemory=0, policy=policy, ttl_ms=0, floor=floor)
+    assert third.held("carts") == {}
+    assert not third.keyspace.aside
+
+
+@pytest.mark.parametrize("settings", [LOG, ("mode=log", "fsync=everysec"), ("mode=log", "fsync=no"), ("mode=snapshot",)])
+def test_what_a_named_store_takes_after_a_restart_outlives_the_next_one(settings: tuple[str, ...]) -> None:
+    def defined(node: StoreNode) -> Store:
+        node.keyspace.define("books", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, created=5)
+        return node.keyspace.stores["books"]
+
+    node = StoreNode(SimulatedDisk(), *settings)
+    for boot, key in ((2, b"first"), (3, b"second"), (4, b"third")):
+        defined(node).put(key, b"value")
+        node.settle()
+        node.stop()
+        node = node.again(*settings, boot=boot)
+    defined(node)
+    assert node.held("books").keys() == {b"first", b"second", b"third"}
+
+
+def test_a_store_that_was_dropped_meanwhile_does_not_come_back() -> None:
+    node = written(turns=0)
+    node.keyspace.define("orders", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0)
+    node.keyspace.stores["orders"].put(b"key", b"value")
+    node.settle()
+    again = node.again(*LOG)
+    again.keyspace.drop("orders", None)
+    again.save()
+    assert not again.again(*LOG, boot=3).keyspace.aside
+
+
+def test_a_value_of_any_size_is_kept_in_parts() -> None:
+    node = written(turns=0)
+    value = bytes(range(256)) * (80 << 10)
+    node.store.put(b"large", value, node.now_ms + 99_000)
+    node.settle()
+    deadline, stamp = node.held()[b"large"][1:]
+    again = node.again(*LOG)
+    assert again.held()[b"large"] == (value, deadline, stamp)
+    again.save()
+    assert again.again(*LOG, boot=3).held()[b"large"] == (value, deadline, stamp)
+
+
+@pytest.mark.parametrize("saved", [False, True])
+@pytest.mark.parametrize("part_bytes", [records.PERSIST_PART_BYTES, 2])
+@pytest.mark.parametrize("value", [Counter(7, 5), ExpiringHash([(b"a", b"1"), (b"b", b"2")], {b"a": EPOCH_MS + 10**6})])
+def test_a_value_of_another_type_is_kept(value: object, saved: bool, part_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "PERSIST_PART_BYTES", part_bytes)
+    node = written(turns=1)
+    node.store.put(b"typed", value, node.now_ms + 99_000)
+    node.settle()
+    if saved:
+        node.save()
+    again = node.again(*LOG)
+    assert again.held() == node.held()
+    assert again.store.peek(b"typed") == value
+    assert again.store.soonest == node.store.soonest
+
+
+def test_a_value_of_a_type_that_is_not_known_here_is_refused_by_its_place() -> None:
+    disk = SimulatedDisk()
+    segments = StoreSegments(disk, NODE, 1, fsync=2, segment_bytes=1 << 16)
+    segments.begin(0)
+    begin = segments.size
+    batch = Batch()
+    batch.put(b"default", b"key", Encoded(b"\x4dvalue"), 0, EPOCH_MS << 80 | NODE)
+    segments.write(batch.take())
+    with pytest.raises(LogDamagedError, match=f"at byte {begin}: no type of values has the code 77 here"):
+        StoreNode(disk, *LOG, boot=2)
+
+
+def test_the_inspector_prints_every_file() -> None:
+    node = written()
+    node.save()
+    node.store.put(b"key", b"y" * 2000)
+    node.settle()
+    node.store.set_deadline(b"key", node.now_ms + 1000)
+    node.settle()
+    node.stop()
+    for name in (*snapshot_files(node.disk), *log_files(node.disk)):
+        inspection = Inspection([node.disk.read(name, 0, node.disk.size(name))])
+        rows = list(inspection.rows())
+        assert inspection.sound, rows
+        assert rows[0]["name"] == "StoreFile"
+        assert rows[-1]["name"] == "LogBatch"
+
+
+@pytest.mark.parametrize("fsync", ["always", "everysec"])
+def test_a_last_batch_that_is_cut_short_is_cut_off_whole_wherever_it_ends(fsync: str) -> None:
+    node = written(*LOG, f"fsync={fsync}")
+    name = log_files(node.disk)[-1]
+    before = node.held()
+    begin, end = last_batch_at(node.disk, name)
+    last = {key for key in before if key.startswith(b"2:")}
+    for size in (begin, begin + 1, begin + 13, begin + 14, begin + 60, end - 23, end - 22, end - 13):
+        disk = copied(node.disk)
+        file = disk.open(name)
+        file.truncate(size)
+        # What was reserved is there after a crash; what knew no manifest could do without.
+        if size % 2:
+            file.reserve(65536)
+        else:
+            disk.remove("stores.json")
+        again = node.again(*LOG, f"fsync={fsync}", disk=disk)
+        assert again.held().keys() == before.keys() - last, size
+        # Cut off for good: what is written now follows what is whole.
+        again.store.put(b"new", b"x")
+        again.settle()
+        assert again.again(*LOG, f"fsync={fsync}", boot=3).held().keys() == before.keys() - last | {b"new"}
+
+
+def test_a_batch_without_its_end_mark_alone_is_whole() -> None:
+    node = written()
+    name = log_files(node.disk)[-1]
+    _, end = last_batch_at(node.disk, name)
+    disk = copied(node.disk)
+    disk.damage(name, end - 1)
+    again = node.again(*LOG, disk=disk)
+    assert again.held() == node.held()
+    assert again.again(*LOG, boot=3).held() == node.held()
+
+
+def test_a_flipped_bit_in_what_was_acknowledged_is_refused_by_file_and_place() -> None:
+    node = written()
+    name = log_files(node.disk)[-1]
+    begin, end = last_batch_at(node.disk, name)
+    for at in (4, 20, 60, begin - 30, begin + 2, begin + 20, begin + 80, end - 30):
+        disk = copied(node.disk)
+        disk.damage(name, at)
+        with pytest.raises(LogDamagedError, match=name) as refused:
+            node.again(*LOG, disk=disk)
+        assert refused.value.offset <= at
+        assert disk.read(name, 0, disk.size(name)) != b""
+
+
+def test_between_two_syncs_a_hole_is_torn_and_before_the_last_one_it_is_damage() -> None:
+    disk = SimulatedDisk()
+    segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 16)
+    segments.begin(0)
+    places = []
+    for number in range(6):
+        batch = Batch()
+        batch.put(b"default", b"key%d" % number, b"v" * 1500, 0, EPOCH_MS << 80 | number + 1)
+        places.append(segments.end)
+        segments.append_unsynced(batch.take())
+        if number == 2:
+            segments.sync()
+    name = segment_name(1)
+
+    def with_hole(at: int) -> SimulatedDisk:
+        other = copied(disk)
+        sector = -(-at // 512) * 512
+        data = bytearray(other.read(name, 0, other.size(name)))
+        data[sector : sector + 512] = bytes(512)
+        file = other.create(name)
+        file.append(bytes(data))
+        file.sync()
+        return other
+
+    for number in (3, 4, 5):
+        again = StoreNode(with_hole(places[number] + 40), *LOG, boot=2)
+        assert again.held().keys() == {b"key%d" % before for before in range(number)}
+    for number in (0, 1, 2):
+        with pytest.raises(LogDamagedError):
+            StoreNode(with_hole(places[number] + 40), *LOG, boot=2)
+
+
+def test_a_deadline_of_a_record_that_is_not_there_leaves_nothing_old_behind() -> None:
+    disk = SimulatedDisk()
+    segments = StoreSegments(disk, NODE, 1, fsync=2, segment_bytes=1 << 16)
+    segments.begin(0)
+    stamp = EPOCH_MS << 80 | NODE
+    batch = Batch()
+    batch.put(b"default", b"key", b"an old value", 0, stamp)
+    batch.expire(b"default", b"key", EPOCH_MS + 5000, stamp + (3 << 64), stamp + (2 << 64))
+    batch.expire(b"default", b"other", EPOCH_MS + 5000, stamp + (3 << 64), stamp + (2 << 64))
+    segments.write(batch.take())
+    again = StoreNode(disk, *LOG, boot=2)
+    assert again.held() == {}
+    assert again.store.tombstone(b"key") == stamp + (3 << 64)
+
+
+def test_a_missing_segment_is_refused() -> None:
+    node = StoreNode(SimulatedDisk(), *LOG, "segment=4096")
+    for number in range(40):
+        node.store.put(b"key%d" % number, b"v" * 1000)
+        node.settle()
+    names = log_files(node.disk)
+    assert len(names) > 6
+    for gone in names[:-1]:
+        disk = copied(node.disk)
+        disk.remove(gone)
+        with pytest.raises(LogDamagedError, match="missing"):
+            node.again(*LOG, disk=disk)
+
+
+def test_a_snapshot_without_the_log_that_follows_it_or_without_its_end_is_refused() -> None:
+    node = written()
+    node.save()
+    disk = copied(node.disk)
+    for name in (*log_files(disk), "stores.json"):
+        disk.remove(name)
+    with pytest.raises(LogDamagedError, match="the log is missing"):
+        node.again(*LOG, disk=disk)
+    name = snapshot_files(node.disk)[0]
+    size = node.disk.size(name)
+    for cut in (10, 60, size // 2, size - 22, size - 1):
+        disk = copied(node.disk)
+        disk.open(name).truncate(cut)
+        with pytest.raises(LogDamagedError, match=name):
+            node.again(*LOG, disk=disk)
+    for at in range(0, size, 23):
+        disk = copied(node.disk)
+        disk.damage(name, at)
+        with pytest.raises((LogDamagedError, ConfigurationError)):
+            node.again(*LOG, disk=disk)
+
+
+def test_the_files_of_another_node_and_of_another_format_are_refused() -> None:
+    node = written()
+    with pytest.raises(ConfigurationError, match="of node 7"):
+        StoreNode(copied(node.disk), *LOG, boot=2, node_id=8)
+
+
+def test_a_segment_whose_head_was_torn_was_never_used() -> None:
+    node = written()
+    for size in (0, 1, 20, 60):
+        disk = copied(node.disk)
+        file = disk.create(segment_name(2), 4096)
+        file.append(node.disk.read(segment_name(1), 0, size))
+        file.sync()
+        disk.sync()
+        again = node.again(*LOG, disk=disk)
+        assert again.held() == node.held()
+
+
+def test_leftovers_of_a_snapshot_that_was_not_finished_are_removed() -> None:
+    node = written()
+    disk = copied(node.disk)
+    disk.create("snapshot.part").append(b"half of it")
+    again = node.again(*LOG, disk=disk)
+    assert again.held() == node.held()
+    assert "snapshot.part" not in disk.names()
+
+
+@pytest.mark.parametrize(
+    ("fsync", "ended", "boot", "complete"),
+    [
+        ("always", False, 2, True),
+        ("always", True, 2, True),
+        ("everysec", False, 2, False),
+        ("everysec", True, 2, True),
+        ("no", False, 2, False),
+        ("no", True, 2, True),
+        # A start in between kept nothing: what it acknowledged is not here.
+        ("always", False, 3, False),
+        ("everysec", True, 3, False),
+    ],
+)
+def test_a_start_knows_whether_it_holds_all_that_was_acknowledged(fsync: str, ended: bool, boot: int, complete: bool) -> None:
+    node = written(*LOG, f"fsync={fsync}")
+    assert node.kept.complete
+    if ended:
+        node.stop()
+    again = node.again(*LOG, f"fsync={fsync}", boot=boot)
+    assert again.kept.complete is complete
+    assert again.kept.stamp >= max(stamp for _, _, stamp in node.held().values())
+
+
+def test_an_empty_directory_is_complete_at_the_first_start_alone() -> None:
+    assert StoreNode(SimulatedDisk(), *LOG, boot=1).kept.complete
+    assert not StoreNode(SimulatedDisk(), *LOG, boot=2).kept.complete
+
+
+def test_the_modes_read_what_each_other_left() -> None:
+    node = written(turns=2)
+    as_snapshot = node.again("mode=snapshot", "segment=65536")
+    assert as_snapshot.held() == node.held()
+    as_snapshot.store.put(b"more", b"x")
+    as_snapshot.settle()
+    assert as_snapshot.save() is None
+    assert not log_files(node.disk)
+    as_log = as_snapshot.again(*LOG, boot=3)
+    assert as_log.held() == as_snapshot.held()
+    as_log.store.put(b"still more", b"x")
+    as_log.settle()
+    assert as_log.again("mode=snapshot", boot=4).held() == as_log.held()
+
+
+def test_while_the_stores_are_read_data_commands_hear_loading_and_ping_works() -> None:
+    node = written(turns=200)
+    again = StoreNode(copied(node.disk), *LOG, boot=2, tick=0.01, start=False)
+    again.begin()
+    client = client_of(again)
+    replies = set()
+    while not again.loaded:
+        assert client.run("ping") == b"+PONG\r\n"
+        assert client.run("select", 1) == b"+OK\r\n"
+        for words in (("get", "0:1"), ("set", "a", "b"), ("dbsize",), ("del", "x"), ("flushall",), ("keys", "*")):
+            replies.add(client.run(*words))
+        assert client.run("select", 0) == b"+OK\r\n"
+        replies.add(client.run("set", "0:1", "new"))
+        assert again.kept.figures()["loading"] == 1
+        again.clock.advance(0)
+    assert len(replies) == 1
+    assert replies.pop().startswith(b"-LOADING ")
+    assert client.run("get", "0:1") == b"$10\r\nvalue of 1\r\n"
+    assert again.held() == node.held()
+    assert again.keyspace.by_name("db1") is not None
+    assert again.kept.figures()["loading"] == 0
+
+
+def test_what_is_read_back_is_no_change() -> None:
+    node = written()
+    again = node.again(*LOG)
+    again.settle()
+    assert again.kept.figures()["rdb_changes_since_last_save"] == 0
+    assert again.kept.figures()["hypercache_log_batches"] == 0
+    assert snapshot_name(1) not in again.disk.names()
+
+
+def test_what_was_written_after_the_clock_was_set_right_wins_over_what_was_written_before() -> None:
+    node = StoreNode(SimulatedDisk(), "mode=log")
+    node.settle()
+    node.keyspace.advance(node.now_ms + 3_600_000)
+    for key in (b"kept", b"changed", b"deleted", b"expires"):
+        node.store.put(key, b"early")
+    node.changes.poke()
+    node.work()
+    node.keyspace.advance(node.now_ms)
+    node.changes.correct(node.store, (node.now_ms + 60_000) << 80, anew=True)
+    node.settle()
+    node.store.put(b"changed", b"late")
+    node.store.delete(b"deleted")
+    node.store.set_deadline(b"expires", node.now_ms + 10_000)
+    node.settle()
+    again = node.again("mode=log", disk=copied(node.disk))
+    assert again.held() == node.held()
+    assert again.store.get(b"changed") == b"late"

@@ -1,0 +1,234 @@
+"""Snapshots of a node's own stores: of one moment, without stopping the loop, in the place of the log."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.errors import ConfigurationError
+from hypercache.persistence.stores.saver import SavePoint, save_points
+from hypercache.testing.sim.disk import SimulatedDisk
+from tests.persistence.stores.nodes import StoreNode, copied, log_files, snapshot_files
+
+SNAPSHOT = ("mode=snapshot", "snapshot_after=")
+LOG = ("mode=log", "fsync=always", "segment=65536")
+
+
+def test_a_snapshot_is_of_the_moment_in_which_it_was_begun() -> None:
+    node = StoreNode(SimulatedDisk(), *SNAPSHOT)
+    for number in range(300):
+        node.store.put(b"%d" % number, b"before", node.now_ms + 1_000_000 if number % 3 else 0)
+    node.store.delete(b"7")
+    node.turn()
+    before, tombstone = node.held(), node.store.tombstone(b"7")
+    node.kept.save()
+    # Before and while its pieces are made, everything changes.
+    for number in range(0, 300, 2):
+        node.store.put(b"%d" % number, b"behind")
+    node.store.put(b"7", b"again")
+    node.store.set_deadline(b"1", node.now_ms + 5)
+    node.store.delete(b"3")
+    node.turn()
+    node.own_journal.work()
+    node.store.flush()
+    node.store.put(b"new", b"behind")
+    node.settle()
+    again = node.again(*SNAPSHOT)
+    assert again.held() == before
+    assert tombstone
+    assert node.kept.figures()["rdb_last_bgsave_status"] == "ok"
+
+
+def test_a_snapshot_is_made_in_slices_between_which_others_have_their_turn() -> None:
+    node = StoreNode(SimulatedDisk(), *SNAPSHOT, tick=0.0005)
+    for number in range(20_000):
+        node.store.put(b"%d" % number, b"x" * 100)
+    node.turn()
+    node.kept.save()
+    turns = 0
+    while node.kept.saving:
+        node.clock.advance(0.005)
+        node.own_journal.work()
+        turns += 1
+    assert turns > 20
+    assert node.again(*SNAPSHOT).held() == node.held()
+
+
+def test_the_log_before_a_snapshot_goes_and_the_log_behind_it_counts() -> None:
+    node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always", "segment=4096")
+    for number in range(30):
+        node.store.put(b"%d" % number, b"x" * 500)
+        node.settle()
+    assert len(log_files(node.disk)) > 4
+    assert node.save() is None
+    node.work()
+    assert len(log_files(node.disk)) == 1
+    assert len(snapshot_files(node.disk)) == 1
+    node.store.put(b"behind", b"y")
+    node.store.delete(b"3")
+    node.settle()
+    again = node.again(*LOG)
+    assert again.held() == node.held()
+    assert again.save() is None
+    assert again.again(*LOG, boot=3).held() == node.held()
+
+
+def test_what_changes_while_a_snapshot_is_made_is_in_the_log_behind_it() -> None:
+    node = StoreNode(SimulatedDisk(), *LOG)
+    for number in range(50):
+        node.store.put(b"%d" % number, b"before")
+    node.settle()
+    node.kept.save()
+    for number in range(40):
+        node.store.put(b"%d" % number, b"while %d" % number)
+        node.store.delete(b"%d" % (number + 5))
+        node.turn()
+        node.journal.work()
+        node.own_journal.work()
+    node.settle()
+    node.pass_time(1)
+    assert not node.kept.saving
+    assert len(snapshot_files(node.disk)) == 1
+    assert node.again(*LOG).held() == node.held()
+
+
+def test_the_log_is_replaced_when_it_has_outgrown_the_snapshot() -> None:
+    node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always", "segment=65536", "rewrite_after=20000", "rewrite_growth=100")
+
+    def saves() -> object:
+        return node.kept.figures()["aof_rewrites"]
+
+    for _ in range(15):
+        node.store.put(b"key", b"x" * 1000)
+        node.settle()
+    node.pass_time(3)
+    assert saves() == 0
+    for _ in range(10):
+        node.store.put(b"key", b"x" * 1000)
+        node.settle()
+    node.pass_time(3)
+    assert saves() == 1
+    assert int(node.kept.figures()["aof_current_size"]) < 3000
+    # A snapshot of 40 KB wants as much of a log again.
+    for number in range(40):
+        node.store.put(b"%d" % number, b"x" * 1000)
+        node.settle()
+    node.pass_time(3)
+    assert saves() == 2
+    for number in range(30):
+        node.store.put(b"%d" % number, b"x" * 1000)
+        node.settle()
+    node.pass_time(3)
+    assert saves() == 2
+
+
+def test_snapshots_are_due_by_time_and_changes() -> None:
+    node = StoreNode(SimulatedDisk(), "mode=snapshot", "snapshot_after=60 1,10 100")
+
+    def saves() -> object:
+        return node.kept.figures()["rdb_saves"]
+
+    node.pass_time(100)
+    assert saves() == 0
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.pass_time(2)
+    assert saves() == 1
+    for number in range(150):
+        node.store.put(b"%d" % number, b"value")
+    assert node.kept.figures()["rdb_changes_since_last_save"] == 150
+    node.settle()
+    assert node.kept.figures()["rdb_changes_since_last_save"] == 150
+    node.pass_time(5)
+    assert saves() == 1
+    node.pass_time(8)
+    assert saves() == 2
+    assert node.kept.figures()["rdb_changes_since_last_save"] == 0
+    node.store.put(b"key", b"value")
+    node.pass_time(50)
+    assert saves() == 2
+    node.pass_time(15)
+    assert saves() == 3
+
+
+def test_a_snapshot_that_does_not_fit_leaves_the_one_before_and_is_tried_again() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=snapshot", "snapshot_after=1 1")
+    node.store.put(b"key", b"before")
+    node.settle()
+    assert node.save() is None
+    before = node.held()
+    node.store.put(b"key", b"x" * 5000)
+    disk.full = True
+    fault = node.save()
+    assert fault is not None
+    assert "full" in fault
+    assert node.kept.figures()["rdb_last_bgsave_status"] == "err"
+    assert "snapshot.part" not in disk.names()
+    assert node.again("mode=snapshot", disk=copied(disk)).held() == before
+    node.pass_time(3)
+    disk.full = False
+    node.pass_time(8)
+    assert node.kept.figures()["rdb_last_bgsave_status"] == "ok"
+    assert node.again("mode=snapshot").held() == node.held()
+    assert node.failures == []
+
+
+def test_a_snapshot_whose_sync_fails_does_not_end_the_process() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *SNAPSHOT)
+    node.store.put(b"key", b"value")
+    node.settle()
+    disk.fail_syncs = 1
+    assert node.save() is not None
+    assert node.failures == []
+    assert node.save() is None
+
+
+def test_one_that_is_asked_for_while_another_is_made_follows_it() -> None:
+    node = StoreNode(SimulatedDisk(), *SNAPSHOT)
+    node.store.put(b"key", b"first")
+    told: list[str] = []
+    node.kept.save(lambda _: told.append("first"))
+    node.store.put(b"key", b"second")
+    node.kept.save(lambda _: told.append("second"))
+    assert node.kept.figures()["aof_rewrite_scheduled"] == 1
+    node.settle()
+    node.pass_time(1)
+    assert told == ["first", "second"]
+    assert node.again(*SNAPSHOT).held() == node.held()
+
+
+def test_an_orderly_stop_makes_a_snapshot_of_what_has_changed() -> None:
+    node = StoreNode(SimulatedDisk(), "mode=snapshot")
+    node.store.put(b"key", b"value")
+    node.stop()
+    again = node.again("mode=snapshot")
+    assert again.held() == node.held()
+    again.store.put(b"key", b"other")
+    again.kept.shutdown(save=False)
+    again.clock.advance(0)
+    assert again.stops == 1
+    again.stop()
+    third = again.again("mode=snapshot", boot=3)
+    assert third.held() == node.held()
+    third.store.put(b"key", b"third")
+    third.kept.shutdown(save=True)
+    third.stop()
+    assert third.again(*SNAPSHOT, boot=4).held() == third.held()
+
+
+def test_save_points_are_seconds_and_changes() -> None:
+    assert save_points(("3600 1", "60 10000")) == (SavePoint(3600, 1), SavePoint(60, 10000))
+    for wrong in ("3600", "1 2 3", "a 1", "0 1", "1 0", "-1 1"):
+        with pytest.raises(ConfigurationError, match="snapshot_after"):
+            save_points((wrong,))
+
+
+def test_a_node_that_keeps_nothing_makes_no_files_and_notes_nothing() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=none")
+    node.store.put(b"key", b"value")
+    node.settle()
+    assert node.store.dirty is None
+    node.stop()
+    assert disk.names() == []

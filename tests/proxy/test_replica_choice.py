@@ -1,0 +1,257 @@
+"""Where a proxy reads, and when it asks twice: of stores of level async alone, and never more than is allowed."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.errors import ConfigurationError
+from hypercache.limits import HEDGE_SAMPLES_MIN_COUNT
+from hypercache.proxy.recent_keys import RecentKeys
+from hypercache.proxy.replica_choice import NEAREST, PRIMARY, REPLICA, Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.resp.replies import NIL2, OK, bulk
+from hypercache.wire.codes import CommandFlag
+from tests.proxy.proxies import Proxy
+from tests.resp.exchange import request
+from tests.routing.routes import LATENCY_SECONDS, Net
+
+
+def filled(**options: Any) -> tuple[Net, Proxy, bytes]:
+    """Return three nodes with copies of everything, a proxy, and a key of node 2 whose copies say whose they are."""
+    net = Net(3, replicas=3)
+    key = net.key_of(2)
+    for number, node in net.nodes.items():
+        node.store.put(key, b"%d" % number)
+    return net, Proxy(net, **options), key
+
+
+def test_copies_are_read_in_turn_and_never_the_primary_where_a_store_says_so() -> None:
+    _, proxy, key = filled(policy="replica")
+    client = proxy.client()
+    assert {client.run("GET", key) for _ in range(6)} == {bulk(b"1"), bulk(b"3")}
+    assert proxy.router.figures()["reads_of_copies"] == 6
+
+
+def test_the_primary_is_read_where_no_copy_can_be() -> None:
+    _, proxy, key = filled(policy="replica")
+    for node in (1, 3):
+        proxy.wires.pop(node)
+    assert proxy.client().run("GET", key) == bulk(b"2")
+
+
+def test_what_was_written_through_the_proxy_is_read_from_its_primary_for_a_while() -> None:
+    net, proxy, key = filled(policy="replica")
+    client = proxy.client()
+    assert client.run("SET", key, "new") == OK
+    for _ in range(4):
+        assert client.run("GET", key) == bulk(b"new")
+    net.clock.advance(3)
+    assert client.run("GET", key) in (bulk(b"1"), bulk(b"3"))
+
+
+@pytest.mark.parametrize("level", ["quorum", "raft"])
+def test_stores_that_promise_more_are_never_read_from_copies(level: str) -> None:
+    _, proxy, key = filled(policy="replica", percentile=50.0)
+    proxy.keyspace.stores["default"].level = level
+    client = proxy.client()
+    for _ in range(40):
+        client.run("GET", key)
+    frames: list[Any] = [frame for wire in proxy.wires.values() for frame in wire.frames]
+    assert frames
+    assert all(frame.flags == 0 for frame in frames)
+
+
+def test_a_copy_that_is_none_any_more_sends_the_read_to_the_primary() -> None:
+    net, proxy, key = filled(policy="replica")
+    net.change(version=2)
+    for number in (1, 3):
+        net.nodes[number].ring.view = Net(2).view(number)
+        net.nodes[number].router._replicas = 1
+    client = proxy.client()
+    assert [client.run("GET", key) for _ in range(3)] == [bulk(b"2")] * 3
+
+
+def test_a_slow_read_is_asked_of_a_copy_as_well_and_the_first_answer_counts() -> None:
+    net, proxy, key = filled(percentile=90.0)
+    client = proxy.client()
+    for _ in range(2 * HEDGE_SAMPLES_MIN_COUNT):
+        assert client.run("GET", key) == bulk(b"2")
+    proxy.sent()
+    proxy.wires[2].hold_requests = 1.0
+    began = net.clock.seconds()
+    assert client.run("GET", key) in (bulk(b"1"), bulk(b"3"))
+    assert net.clock.seconds() - began < 10 * LATENCY_SECONDS
+    hedged: list[Any] = [frame for node in (1, 3) for frame in proxy.wires[node].frames]
+    assert [frame.flags for frame in hedged] == [CommandFlag.READ_REPLICA]
+    figures = proxy.router.figures()
+    assert (figures["hedges"], figures["hedge_wins"]) == (1, 1)
+    # The late answer harms nobody.
+    net.clock.advance(2)
+    assert client.replies() == b""
+
+
+def test_a_read_that_is_answered_in_time_is_asked_once() -> None:
+    _, proxy, key = filled(percentile=99.0)
+    client = proxy.client()
+    for _ in range(100):
+        client.run("GET", key)
+    assert proxy.sent() == 100
+    assert proxy.router.figures()["hedges"] == 0
+
+
+def test_at_most_one_read_in_twenty_is_asked_twice_however_slow_the_nodes_are() -> None:
+    net, proxy, key = filled(percentile=50.0)
+    client = proxy.client()
+    for _ in range(HEDGE_SAMPLES_MIN_COUNT):
+        client.run("GET", key)
+    for wire in proxy.wires.values():
+        wire.hold_requests = 0.05
+    # Their threshold follows, so it is held where it was.
+    proxy.speeds._thresholds = dict.fromkeys(net.nodes, 0.001)
+    proxy.speeds.record = lambda node, seconds: None  # type: ignore[method-assign]
+    for _ in range(200):
+        assert client.run("GET", key) != NIL2
+    figures = proxy.router.figures()
+    assert 5 <= figures["hedges"] <= (200 + HEDGE_SAMPLES_MIN_COUNT) / 20 + 1
+    assert figures["hedges_denied"] > 100
+
+
+def test_a_read_that_was_written_through_the_proxy_is_not_asked_of_a_copy() -> None:
+    _, proxy, key = filled(percentile=50.0)
+    client = proxy.client()
+    for _ in range(HEDGE_SAMPLES_MIN_COUNT):
+        client.run("GET", key)
+    assert client.run("SET", key, "new") == OK
+    proxy.wires[2].hold_requests = 0.1
+    assert client.run("GET", key) == bulk(b"new")
+    assert proxy.router.figures()["hedges"] == 0
+
+
+def test_reads_that_may_be_of_copies_are_joined_too() -> None:
+    _, proxy, key = filled(policy="replica")
+    clients = [proxy.client() for _ in range(5)]
+    for client in clients:
+        client.send(request("GET", key))
+    assert proxy.sent() == 1
+    assert len({client.raw(b"") for client in clients}) == 1
+
+
+class Filter:
+    """What nodes are said not to hold."""
+
+    def __init__(self, absent: set[bytes]) -> None:
+        self.absent = absent
+        self.told: list[tuple[str, set[bytes]]] = []
+        self.misses = 0
+
+    def may_contain(self, node_id: int, store: str, key: bytes) -> bool:
+        return key not in self.absent
+
+    def wrote(self, store: str, keys: set[bytes]) -> None:
+        self.absent -= set(keys)
+        self.told.append((store, set(keys)))
+
+    def missed(self, node_id: int, store: str, count: int = 1) -> None:
+        self.misses += 1
+
+
+def test_a_key_that_a_node_certainly_lacks_is_not_asked_for() -> None:
+    net = Net(2)
+    key = net.key_of(2)
+    excluded = Filter({key})
+    proxy = Proxy(net, filters=excluded)
+    client = proxy.client()
+    assert client.run("GET", key) == NIL2
+    assert proxy.sent() == 0
+    assert client.run("GET", "other") == NIL2
+    assert excluded.misses == 1
+    assert client.run("SET", key, "x") == OK
+    assert excluded.told == [("default", {key})]
+    assert client.run("GET", key) == bulk(b"x")
+    # In one breath the write comes first.
+    excluded.absent.add(b"{a}1")
+    assert client.raw(request("SET", "{a}1", "y") + request("GET", "{a}1")) == OK + bulk(b"y")
+
+
+def test_no_filter_is_asked_for_stores_that_promise_more() -> None:
+    net = Net(2)
+    proxy = Proxy(net, filters=Filter({b"k"}))
+    proxy.keyspace.stores["default"].level = "quorum"
+    net.nodes[net.view(1).primaries[0] or 1].store.put(b"unrelated", b"x")
+    proxy.client().run("GET", "k")
+    assert proxy.sent() == 1
+
+
+# The parts by themselves
+
+
+def test_policies_are_named_by_store_and_what_is_none_is_refused() -> None:
+    policies = ReadPolicies(PRIMARY, ["catalog=nearest", "a=b=replica"[2:]])
+    assert [policies.of(store) for store in ("default", "catalog", "b")] == [PRIMARY, NEAREST, REPLICA]
+    assert policies.reads_copies
+    assert not ReadPolicies(PRIMARY).reads_copies
+    for wrong in ("catalog", "catalog=", "=replica", "catalog=closest"):
+        with pytest.raises(ConfigurationError, match="store=policy"):
+            ReadPolicies(PRIMARY, [wrong])
+
+
+def test_the_fastest_copy_is_read_and_others_now_and_then() -> None:
+    speeds = Speeds(0, random.Random(1))
+    for node, seconds in ((1, 0.003), (2, 0.001), (3, 0.002)):
+        speeds.record(node, seconds)
+    chosen = [speeds.fastest([1, 2, 3]) for _ in range(1000)]
+    assert chosen.count(2) > 950
+    assert set(chosen) == {1, 2, 3}
+    # One that nothing is known of is tried.
+    assert speeds.fastest([2, 4]) == 4 or speeds.fastest([2, 4]) == 4
+    choice = CopyChoice(speeds, lambda node: node != 2)
+    assert choice.choose(NEAREST, 1, [1, 2, 3], frozenset((1, 2, 3))) in (1, 3)
+    assert choice.choose(NEAREST, 1, [2], frozenset((2,))) == 1
+
+
+def test_a_copy_that_is_not_level_is_not_read() -> None:
+    choice = CopyChoice(Speeds(0, random.Random(1)), lambda node: True)
+    assert {choice.choose(REPLICA, 1, [1, 2, 3], frozenset((1, 3))) for _ in range(5)} == {3}
+
+
+def test_a_threshold_is_the_percentile_of_the_last_reads_of_one_node() -> None:
+    speeds = Speeds(90.0, random.Random(1))
+    for number in range(HEDGE_SAMPLES_MIN_COUNT - 1):
+        speeds.record(1, 0.01 + number / 1000)
+    assert speeds.threshold(1) is None
+    speeds.record(1, 0.5)
+    threshold = speeds.threshold(1)
+    assert threshold is not None
+    assert 0.03 < threshold < 0.5
+    assert speeds.threshold(2) is None
+    speeds.forget(1)
+    assert speeds.threshold(1) is None
+
+
+def test_a_budget_is_a_share_of_what_is_asked_and_is_not_saved_up_for_ever() -> None:
+    budget = Budget(share=0.1, burst=2.0)
+    assert [budget.spend(), budget.spend()] == [True, False]
+    for _ in range(100):
+        budget.earn()
+    assert [budget.spend() for _ in range(3)] == [True, True, False]
+    assert budget.denied == 2
+
+
+def test_keys_are_remembered_for_their_time_and_too_many_count_as_all() -> None:
+    clock = Clock()
+    recent = RecentKeys(clock, seconds=1.0, most=3)
+    recent.add("s", [b"a"])
+    clock.advance(0.99)
+    assert recent.may_have("s", b"a")
+    assert not recent.may_have("t", b"a")
+    assert not recent.may_have("s", b"b")
+    clock.advance(1.2)
+    assert not recent.may_have("s", b"a")
+    recent.add("s", [b"a", b"b", b"c"])
+    recent.add("s", [b"d"])
+    assert recent.may_have("s", b"never")
+    clock.advance(2.1)
+    assert not recent.may_have("s", b"never")

@@ -1,0 +1,336 @@
+"""A proxy sends its clients' commands where their keys are, and reads of one key only once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from hypercache.resp.replies import NIL2, OK, bulk, integer
+from hypercache.resp.reply_scanner import elements
+from hypercache.ring import SlotTable, View
+from tests.proxy.proxies import Proxy
+from tests.resp.exchange import request
+from tests.routing.routes import LATENCY_SECONDS, Net
+
+both = pytest.mark.parametrize("options", [{}, {"percentile": 99.0}], ids=["runs", "single reads"])
+"""Reads are joined by runs where they are only sent on, and one by one where they are more than that."""
+
+
+def test_a_proxy_keeps_nothing_and_every_command_runs_at_the_primary_of_its_key() -> None:
+    net = Net(3)
+    proxy = Proxy(net)
+    client = proxy.client()
+    keys = [net.key_of(node, number) for number in range(3) for node in net.nodes]
+    assert client.raw(b"".join(request("SET", key, key) for key in keys)) == OK * 9
+    assert client.raw(b"".join(request("GET", key) for key in keys)) == b"".join(map(bulk, keys))
+    assert len(proxy.keyspace.stores["default"]) == 0
+    assert [len(node.store) for node in net.nodes.values()] == [3, 3, 3]
+    assert client.run("MGET", *keys, "missing") == b"*10\r\n" + b"".join(map(bulk, keys)) + NIL2
+    assert client.run("DEL", *keys[:5]) == integer(5)
+    assert client.run("DBSIZE") == integer(4)
+    assert len(elements(client.run("KEYS", "*"))) == 4
+    assert client.run("RENAME", keys[5], keys[6]).startswith(b"-CROSSSLOT ")
+    assert client.run("FLUSHALL") == OK
+    assert [len(node.store) for node in net.nodes.values()] == [0, 0, 0]
+
+
+@both
+def test_nothing_behind_a_line_of_http_reaches_a_node(options: dict[str, Any]) -> None:
+    net = Net(2)
+    for door in (Proxy(net, **options), net.nodes[1]):
+        client = door.client()
+        assert client.raw(request("SET", "before", 1) + b"POST / HTTP/1.1\r\n" + request("SET", "behind", 1)) == OK
+        assert client.session.closing
+        assert net.nodes[1].client().run("EXISTS", "before", "behind") == integer(1)
+
+
+@pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
+def test_what_one_client_pipelines_keeps_its_order_though_reads_are_joined(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(1)
+    client = proxy.client()
+    sent = request("GET", key) + request("SET", key, "1") + request("GET", key) + request("INCR", key) + request("GET", key)
+    assert client.raw(sent) == NIL2 + OK + bulk(b"1") + integer(2) + bulk(b"2")
+    assert client.raw(request("GET", key) + request("GET", key)) == bulk(b"2") * 2
+
+
+@both
+def test_a_read_does_not_join_one_that_may_see_what_its_own_client_writes_behind_it(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(1)
+    other, client = proxy.client(), proxy.client()
+    proxy.wires[1].hold_requests = 0.1
+    other.send(request("GET", key))
+    net.clock.advance(LATENCY_SECONDS)
+    proxy.wires[1].hold_requests = 0.0
+    assert client.raw(request("GET", key) + request("SET", key, "new")) == NIL2 + OK
+    assert other.raw(b"") == bulk(b"new")
+
+
+@both
+def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(2)
+    clients = [proxy.client() for _ in range(20)]
+    for client in clients:
+        client.send(request("GET", key))
+    assert proxy.sent() == 1
+    assert [client.raw(b"") for client in clients] == [NIL2] * 20
+    assert proxy.router.figures()["reads_joined"] == 19
+    assert clients[0].run("GET", key) == NIL2
+    assert proxy.sent() == 1
+
+
+def test_a_run_of_reads_waits_for_others_where_all_of_it_may_and_is_sent_whole_where_not() -> None:
+    net = Net(2)
+    proxy = Proxy(net)
+    keys = [net.key_of(1, number) for number in range(4)]
+    for key in keys:
+        net.nodes[1].store.put(key, key)
+    first, joining, sending = (proxy.client() for _ in range(3))
+    first.send(b"".join(request("GET", key) for key in keys[:3]))
+    assert proxy.sent() == 3
+    joining.send(request("GET", keys[2]) + request("GET", keys[0]) + request("GET", keys[2]))
+    assert proxy.sent() == 0
+    sending.send(request("GET", keys[0]) + request("GET", keys[3]))
+    assert proxy.sent() == 2
+    assert joining.raw(b"") == bulk(keys[2]) + bulk(keys[0]) + bulk(keys[2])
+    assert first.raw(b"") == b"".join(map(bulk, keys[:3]))
+    assert sending.raw(b"") == bulk(keys[0]) + bulk(keys[3])
+    assert proxy.router.figures()["reads_joined"] == 3
+
+
+@both
+def test_reads_are_not_joined_where_that_is_switched_off(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, coalesce=False, **options)
+    clients = [proxy.client() for _ in range(3)]
+    for client in clients:
+        client.send(request("GET", net.key_of(2)))
+    assert proxy.sent() == 3
+    assert [client.raw(b"") for client in clients] == [NIL2] * 3
+
+
+@both
+def test_reads_of_both_versions_of_the_protocol_are_not_mixed(options: dict[str, Any]) -> None:
+    net = Net(1)
+    proxy = Proxy(net, **options)
+    old, new = proxy.client(), proxy.client()
+    new.session.resp = 3
+    old.send(request("GET", "k"))
+    new.send(request("GET", "k"))
+    assert (old.raw(b""), new.raw(b"")) == (NIL2, b"_\r\n")
+
+
+@both
+def test_a_read_does_not_join_one_that_began_before_its_own_write_was_answered(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(1)
+    reader, writer = proxy.client(), proxy.client()
+    # The answer to the first read hangs until long after the write.
+    wire = proxy.wires[1]
+    wire.hold_answers = 0.5
+    reader.send(request("GET", key))
+    net.clock.advance(LATENCY_SECONDS)
+    wire.hold_answers = 0.0
+    assert writer.run("SET", key, "new") == OK
+    # Nor does that of anybody else who may have heard of the write.
+    assert proxy.client().run("GET", key) == bulk(b"new")
+    assert writer.run("GET", key) == bulk(b"new")
+    assert reader.raw(b"") == NIL2
+
+
+@both
+def test_a_read_does_not_join_one_that_began_while_a_write_was_under_way_and_missed_it(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(1)
+    reader, writer = proxy.client(), proxy.client()
+    wire = proxy.wires[1]
+    # The write arrives behind the read, which is answered long after it.
+    wire.hold_requests = 0.1
+    writer.send(request("SET", key, "new"))
+    net.clock.advance(LATENCY_SECONDS)
+    wire.hold_requests, wire.hold_answers = 0.0, 0.5
+    reader.send(request("GET", key))
+    net.clock.advance(LATENCY_SECONDS)
+    wire.hold_answers = 0.0
+    assert writer.raw(b"") == OK
+    assert proxy.client().run("GET", key) == bulk(b"new")
+    assert reader.raw(b"") == NIL2
+
+
+@both
+def test_a_connection_never_joins_a_read_that_is_older_than_what_it_has_seen(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    key = net.key_of(1)
+    first, second = proxy.client(), proxy.client()
+    net.nodes[1].store.put(key, b"old")
+    wire = proxy.wires[1]
+    wire.hold_answers = 0.5
+    first.send(request("GET", key))
+    net.clock.advance(LATENCY_SECONDS)
+    wire.hold_answers = 0.0
+    # Written through another door.
+    net.nodes[1].store.put(key, b"new")
+    assert second.run("MGET", key) == b"*1\r\n" + bulk(b"new")
+    assert second.run("GET", key) == bulk(b"new")
+    assert first.raw(b"") == bulk(b"old")
+
+
+def test_reads_of_stores_that_promise_more_are_not_joined() -> None:
+    net = Net(2)
+    proxy = Proxy(net, near=1 << 20)
+    for keyspace in (proxy.keyspace, *(node.keyspace for node in net.nodes.values())):
+        keyspace.stores["default"].level = "quorum"
+    key = net.key_of(2)
+    clients = [proxy.client() for _ in range(3)]
+    for client in clients:
+        client.send(request("GET", key))
+    assert proxy.sent() == 3
+    assert [client.raw(b"") for client in clients] == [NIL2] * 3
+    assert clients[0].run("GET", key) == NIL2
+    assert proxy.sent() == 1
+    assert len(proxy.near._stores) == 0
+
+
+@both
+def test_all_who_wait_hear_of_the_failure_of_the_read_that_they_joined(options: dict[str, Any]) -> None:
+    net = Net(2)
+    proxy = Proxy(net, **options)
+    proxy.wires[2].fault = "lost"
+    clients = [proxy.client() for _ in range(3)]
+    for client in clients:
+        client.send(request("GET", net.key_of(2)))
+    assert {client.raw(b"")[:13] for client in clients} == {b"-CLUSTERDOWN "}
+
+
+@pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
+def test_a_read_that_is_refused_by_who_is_no_primary_any_more_finds_the_one_who_is(options: dict[str, Any]) -> None:
+    net = Net(3, replicas=3)
+    proxy = Proxy(net, **options)
+    key = net.key_of(2)
+    for node in net.nodes.values():
+        node.store.put(key, b"x")
+    net.change(gone={2}, version=2)
+    client, other = proxy.client(), proxy.client()
+    client.send(request("GET", key) + request("GET", key))
+    other.send(request("GET", key))
+    net.clock.advance(0.05)
+    assert client.replies() == b""
+    proxy.change(gone={2}, version=2)
+    assert client.raw(b"") == bulk(b"x") * 2
+    assert other.raw(b"") == bulk(b"x")
+
+
+def test_errors_are_counted_and_values_that_look_like_one_are_none() -> None:
+    net = Net(1)
+    proxy = Proxy(net)
+    client = proxy.client()
+    assert client.run("SET", "k", "x\r\n-ERR no error\r\n") == OK
+    assert client.raw(request("GET", "k") + request("INCR", "k")).endswith(b"-ERR value is not an integer or out of range\r\n")
+    assert proxy.server.error_replies == 1
+    assert proxy.server.table.commands["incr"].failures == 1
+    assert proxy.server.table.commands["get"].failures == 0
+
+
+@pytest.mark.parametrize("size", [0, 1, 1023, 1024, 5000])
+def test_keys_of_any_length_are_read_alone_and_among_others(size: int) -> None:
+    net = Net(2)
+    proxy = Proxy(net)
+    client = proxy.client()
+    key = b"k" * size
+    assert client.run("SET", key, "x") == OK
+    assert client.run("GET", key) == bulk(b"x")
+    sent = request("GET", key) + request("get", "other") + request("GET", "{a}") + request("STRLEN", key)
+    assert client.raw(sent) == bulk(b"x") + NIL2 * 2 + integer(1)
+    assert client.raw(sent[: sent.index(b"*2\r\n$6")]) == bulk(b"x") + NIL2 * 2
+
+
+def test_replies_that_a_client_does_not_want_are_left_out() -> None:
+    proxy = Proxy(Net(1))
+    client = proxy.client()
+    sent = request("CLIENT", "REPLY", "SKIP") + request("SET", "k", "1") + request("GET", "k")
+    assert client.raw(sent) == bulk(b"1")
+
+
+def test_a_proxy_that_has_not_heard_of_the_ring_waits_for_it() -> None:
+    net = Net(2)
+    proxy = Proxy(net)
+    known, proxy.ring.view = proxy.ring.view, View(SlotTable.of((), 1), 99, ())
+    client = proxy.client()
+    client.send(request("SET", "k", "1") + request("GET", "k"))
+    net.clock.advance(0.1)
+    assert client.replies() == b""
+    proxy.ring.view = known
+    assert client.raw(b"") == OK + bulk(b"1")
+
+
+def test_a_read_of_many_large_commands_is_sent_in_pieces() -> None:
+    net = Net(1)
+    proxy = Proxy(net)
+    client = proxy.client()
+    value = b"x" * 300_000
+    sent = b"".join(request("SET", f"k{number}", value) for number in range(10)) + request("GET", "k9")
+    assert client.raw(sent) == OK * 10 + bulk(value)
+    assert len(proxy.wires[1].frames) > 1
+
+
+@pytest.mark.parametrize(("command", "answer"), [(("INCR", "n"), b"-UNKNOWN "), (("SET", "n", "1"), b"-UNKNOWN ")])
+def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ...], answer: bytes) -> None:
+    net = Net(1)
+    proxy = Proxy(net)
+    proxy.wires[1].fault = "unanswered"
+    assert proxy.client().run(*command).startswith(answer)
+    assert proxy.sent() == 1
+    assert net.nodes[1].store.get(b"n") == b"1"
+
+
+def test_a_node_that_answers_nothing_is_left_alone_and_tried_by_one_request_at_a_time() -> None:
+    net = Net(2)
+    proxy = Proxy(net, failures=2)
+    key, other = net.key_of(2), net.key_of(1)
+    proxy.wires[2].fault = "lost"
+    clients = [proxy.client() for _ in range(4)]
+    for client in clients:
+        client.send(request("SET", key, "x"))
+    assert {client.raw(b"")[:9] for client in clients} == {b"-UNKNOWN "}
+    assert proxy.breakers.is_open(2)
+    proxy.sent()
+    began = net.clock.seconds()
+    assert clients[0].run("GET", key).startswith(b"-CLUSTERDOWN node 2")
+    assert net.clock.seconds() == began
+    assert clients[0].run("SET", other, "x") == OK
+    assert proxy.sent() == 1
+    # Half-open: of many one tries.
+    net.clock.advance(0.3)
+    for client in clients:
+        client.send(request("SET", key, "x"))
+    assert proxy.sent() == 1
+    assert [client.replies()[:8] for client in clients].count(b"-CLUSTER") == 3
+    assert clients[0].raw(b"").startswith(b"-UNKNOWN ")
+    proxy.wires[2].fault = ""
+    net.clock.advance(0.3)
+    assert clients[0].run("GET", key).startswith(b"-CLUSTERDOWN node 2")
+    net.clock.advance(0.3)
+    assert clients[0].run("SET", key, "x") == OK
+    assert clients[1].run("GET", key) == bulk(b"x")
+
+
+def test_a_short_outage_opens_no_breaker() -> None:
+    net = Net(2)
+    proxy = Proxy(net, failures=2)
+    key = net.key_of(2)
+    client = proxy.client()
+    proxy.cut(2)
+    client.send(request("SET", key, "x"))
+    net.clock.advance(1.0)
+    proxy.mend(2)
+    assert client.raw(b"") == OK
+    assert proxy.breakers.figures()["breakers_opened"] == 0

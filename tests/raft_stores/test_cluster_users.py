@@ -1,0 +1,121 @@
+"""Users that the members agree on."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
+
+from hypercache.cluster_state.entries import split_entry
+from hypercache.cluster_state.machine import ControlMachine
+from hypercache.raft_stores.users import ClusterUsers
+from hypercache.resp.acl.rules import User, changed
+from hypercache.wire import Capability
+from tests.cluster_state.plane import founded
+from tests.resp.exchange import EngineClient
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.state import ControlState
+
+OK = b"+OK\r\n"
+
+
+class Cluster:
+    """Nodes that agree at once; what they know before that can be set."""
+
+    def __init__(self, count: int = 2, known: Any = None) -> None:
+        state = founded().state
+        members = {number: replace(member, capabilities=int(Capability.USERS)) for number, member in state.members.items()}
+        self.control = ControlMachine(replace(state, members=members))
+        self.control.changed = self._changed
+        self.clock = Clock()
+        self.level: Deferred[None] = Deferred()
+        self.doors = [EngineClient() for _ in range(count)]
+        self.keepers = [ClusterUsers(self, self, self.clock, known) for _ in range(count)]  # type: ignore[arg-type]
+        for keeper, door in zip(self.keepers, self.doors, strict=True):
+            keeper.serve(door.server.users)
+
+    def propose(self, data: bytes) -> Deferred[bytes]:
+        return succeed(self.control.apply(1, 0, split_entry(data)[3]))
+
+    def read(self) -> Deferred[None]:
+        return self.level
+
+    def run(self, node: int, *args: str) -> bytes:
+        """Have a client of a node ask something; return the reply, whenever it came."""
+        door = self.doors[node]
+        reply = door.run(*args)
+        self.clock.advance(0)
+        return reply or door.raw(b"")
+
+    def _changed(self, before: ControlState, behind: ControlState) -> None:
+        for keeper in self.keepers:
+            keeper.changed(before, behind)
+
+
+def test_a_user_made_at_one_node_is_let_in_at_all_of_them() -> None:
+    cluster = Cluster()
+    assert cluster.run(0, "acl", "setuser", "u", "on", ">x", "+get", "~*") == OK
+    assert cluster.run(1, "auth", "u", "x") == OK
+    assert cluster.run(1, "get", "k") == b"$-1\r\n"
+    assert cluster.run(1, "set", "k", "v").startswith(b"-NOPERM")
+    assert cluster.run(0, "acl", "deluser", "u", "nobody") == b":1\r\n"
+    assert cluster.run(0, "auth", "u", "x").startswith(b"-WRONGPASS")
+
+
+def test_of_two_changes_of_a_user_at_once_none_is_lost() -> None:
+    cluster = Cluster()
+    cluster.run(0, "acl", "setuser", "u", "+get")
+    for door, rule in zip(cluster.doors, ("+set", "+del"), strict=True):
+        door.run("acl", "setuser", "u", rule)
+    cluster.clock.advance(0)
+    assert [door.raw(b"") for door in cluster.doors] == [OK, OK]
+    assert cluster.control.state.users["u"].endswith(b"-@all +get +set +del")
+
+
+def test_users_are_not_changed_while_a_member_would_not_mind_them() -> None:
+    cluster = Cluster()
+    cluster.doors[0].server.all_can = lambda name: name != "USERS"
+    assert cluster.run(0, "acl", "setuser", "u").startswith(b"-ERR")
+    assert cluster.run(0, "acl", "deluser", "u").startswith(b"-ERR")
+    assert not cluster.control.state.users
+
+
+def test_a_restart_goes_by_the_last_users_until_it_is_level() -> None:
+    cluster = Cluster(known={"default": b"off ~* &* +@all"})
+    door, keeper = cluster.doors[0], cluster.keepers[0]
+    keeper.start()
+    door.connect()
+    assert door.run("ping").startswith(b"-NOAUTH")
+    # Earlier states are gone over, in which everybody was let in.
+    cluster.control.adopt(replace(cluster.control.state, users={"other": b"off resetchannels -@all"}))
+    door.connect()
+    assert door.run("ping").startswith(b"-NOAUTH")
+    cluster.control.adopt(replace(cluster.control.state, users={"default": b"on nopass ~* &* +@all"}))
+    cluster.level.callback(None)
+    door.connect()
+    assert door.run("ping") == b"+PONG\r\n"
+
+
+class File:
+    """A file of users."""
+
+    def read(self, catalogue: Any) -> dict[str, User]:
+        return {"new": changed(User(), [b"on"], catalogue), "known": changed(User(), [b"on"], catalogue)}
+
+
+def test_users_of_a_file_are_there_at_once_and_made_where_the_cluster_lacks_them() -> None:
+    cluster = Cluster()
+    cluster.control.adopt(replace(cluster.control.state, users={"known": b"off resetchannels -@all"}))
+    door, keeper = cluster.doors[0], cluster.keepers[0]
+    door.server.users.file = File()  # type: ignore[assignment]
+    keeper.serve(door.server.users)
+    assert door.server.users.agreed["new"] == b"on resetchannels -@all"
+    keeper.start()
+    cluster.level.callback(None)
+    expected = {"new": b"on resetchannels -@all", "known": b"off resetchannels -@all"}
+    assert cluster.control.state.users == door.server.users.agreed == expected
+    assert cluster.run(0, "acl", "deluser", "new") == b":1\r\n"
+    assert "new" not in door.server.users.agreed

@@ -1,0 +1,156 @@
+"""Scripts on stores of level raft: the log has what they have written, and they see nothing that has changed since."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.limits import SCRIPT_ATTEMPTS_MAX_COUNT
+from hypercache.raft_stores.batches import batch_entry, encode_unit
+from hypercache.resp.replies import NIL2, OK, bulk, integer
+from tests.raft_stores.raft_log import RaftNode
+from tests.resp.exchange import request
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+COUNT = "local n = tonumber(redis.call('get', KEYS[1]) or 0) redis.call('set', KEYS[1], n + 1) return n + 1"
+
+
+def started(**options: int) -> RaftNode:
+    node = RaftNode(**options)
+    node.create()
+    assert node.run("SELECT", "accounts") == OK
+    return node
+
+
+def interfere(node: RaftNode, change: Callable[[], None], times: int = 1) -> None:
+    """Have something happen between a script and its writes, so many times."""
+    propose, left = node.log.propose, times
+
+    def proposed(data: bytes) -> object:
+        nonlocal left
+        if left:
+            left -= 1
+            change()
+        return propose(data)
+
+    node.log.propose = proposed  # type: ignore[method-assign, assignment]
+
+
+def write(node: RaftNode, *args: str | int) -> None:
+    """Have another node's client write."""
+    # The store was made by the first entry.
+    node.log.commit(batch_entry([encode_unit(1, 2, [[str(each).encode() for each in args]])]))
+
+
+@pytest.mark.parametrize(
+    ("script", "keys", "reply"),
+    [
+        ("redis.call('set', KEYS[1], 5) return redis.call('incr', KEYS[1])", ("a",), integer(6)),
+        ("redis.call('rpush', KEYS[1], 1, 2, 3) return redis.call('lpop', KEYS[1])", ("a",), bulk(b"1")),
+        ("redis.call('set', 'b', 1) return redis.call('get', 'b')", (), bulk(b"1")),
+        ("redis.call('set', 'b', 1) redis.call('del', 'b') return redis.call('exists', 'b')", (), integer(0)),
+        ("redis.call('set', 'b', 1) return redis.call('nosuch')", (), b"-ERR Unknown Redis command called from script"),
+    ],
+)
+def test_what_a_script_has_written_is_the_same_on_every_member(script: str, keys: tuple[str, ...], reply: bytes) -> None:
+    node = started(others=1)
+    assert node.run("EVAL", script, len(keys), *keys).startswith(reply)
+    assert len({machine.stores.digest() for machine in node.log.machines}) == 1
+    assert not any(b"EVAL" in entry for entry in node.log.entries)
+
+
+@pytest.mark.parametrize("count", [(), (2,)])
+def test_luck_and_time_are_those_of_the_script(count: tuple[int, ...]) -> None:
+    node = started(others=1)
+    node.run("SADD", "s", *range(9))
+    taken = node.run("EVAL", "return redis.call('spop', 's', unpack(ARGV))", 0, *count)
+    assert node.run("SCARD", "s") == integer(9 - (count or (1,))[0])
+    for member in taken.split(b"\r\n")[1 if not count else 2 :: 2]:
+        assert node.run("SISMEMBER", "s", member) == integer(0)
+    interfere(node, lambda: setattr(node.client, "now_ms", node.client.now_ms + 50))
+    added = node.run("EVAL", "return redis.call('xadd', 'x', 'maxlen', 5, '*', '*', '*')", 0)
+    assert node.run("XRANGE", "x", "-", "+") == b"*1\r\n*2\r\n" + added + b"*2\r\n$1\r\n*\r\n$1\r\n*\r\n"
+
+
+def test_a_script_runs_again_where_another_write_came_first() -> None:
+    node = started()
+    interfere(node, lambda: write(node, "INCRBY", "n", 10))
+    assert node.run("EVAL", COUNT, 1, "n") == integer(11)
+    assert node.run("GET", "n") == bulk(b"11")
+
+
+def test_a_script_whose_keys_change_all_the_time_is_given_up() -> None:
+    node = started()
+    interfere(node, lambda: write(node, "INCR", "n"), times=1000)
+    assert node.run("EVAL", COUNT, 1, "n").startswith(b"-TRYAGAIN ")
+    assert node.run("GET", "n") == bulk(b"%d" % SCRIPT_ATTEMPTS_MAX_COUNT)
+
+
+def test_what_only_reads_is_no_entry() -> None:
+    node = started()
+    node.run("SET", "a", 1)
+    entries = len(node.log.entries)
+    for script in ("return redis.call('get', 'a')", "return redis.call('set', 'a', 2, 'nx')", "return redis.call('del', 'b')"):
+        node.run("EVAL", script, 0)
+    assert len(node.log.entries) == entries
+
+
+def test_scripts_that_want_the_same_key_take_turns() -> None:
+    node = started()
+    first, others = node.client.session, []
+    for _ in range(3):
+        node.client.connect()
+        assert node.run("SELECT", "accounts") == OK
+        others.append(node.client.engine)
+    assert first is not node.client.session
+    for engine in others:
+        assert engine.feed(request("EVAL", COUNT, 2, "n", "m"), node.client.now_ms) == b""
+    node.turn()
+    assert [engine.feed(b"", node.client.now_ms) for engine in others] == [integer(1), integer(2), integer(3)]
+    assert node.client.server.table.commands["get"].calls == 3
+
+
+def test_a_transaction_with_a_script_is_one_entry() -> None:
+    node = started(others=1)
+    entries = len(node.log.entries)
+    sent = (
+        request("MULTI"),
+        request("SET", "n", 5),
+        request("EVAL", COUNT, 1, "n"),
+        request("GET", "n"),
+        request("PING"),
+        request("EXEC"),
+    )
+    assert node.raw(b"".join(sent)).endswith(b"*4\r\n" + OK + integer(6) + bulk(b"6") + b"+PONG\r\n")
+    assert len(node.log.entries) == entries + 1
+    assert len({machine.stores.digest() for machine in node.log.machines}) == 1
+
+
+def test_a_transaction_with_a_script_depends_on_what_is_watched() -> None:
+    node = started()
+    node.run("WATCH", "w")
+    node.raw(request("MULTI") + request("EVAL", COUNT, 1, "n"))
+    write(node, "SET", "w", 1)
+    assert node.run("EXEC") == b"*-1\r\n"
+    assert node.run("GET", "n") == NIL2
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return redis.call('flushall')",
+        "return redis.call('move', 'a', 1)",
+        "return redis.call('copy', 'a', 'b', 'db', 1)",
+        "return redis.call('sort', 'l', 'by', 'w_*', 'store', 'b')",
+        "redis.call('set', 'c', 1) return redis.call('keys', '*')",
+    ],
+)
+def test_what_reaches_beyond_the_keys_of_a_script_is_refused(script: str) -> None:
+    node = started()
+    node.run("SET", "a", 1)
+    node.run("RPUSH", "l", 2, 1)
+    assert b" is not allowed from script" in (refusal := node.run("EVAL", script, 0)) or b" does not see what " in refusal
+    assert node.run("EVAL", "return #redis.call('keys', '*')", 0) in (integer(2), integer(3))

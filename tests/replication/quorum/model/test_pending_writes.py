@@ -1,0 +1,189 @@
+"""Which answers wait for a majority, and when they may go (consistency.md, rules 1 and 12)."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.replication.quorum.model.pending_writes import Overdue, PendingWrites, SlotQuorum, is_majority
+
+ME, A, B, C, D = 1, 2, 3, 4, 5
+SLOT = 7
+
+
+def pending_of(active: tuple[int, ...], planned: tuple[int, ...] = (), level: tuple[int, ...] = ()) -> PendingWrites:
+    pending = PendingWrites(ME)
+    quorum = SlotQuorum(active, planned)
+    quorum.level.update(level or (*active, *planned))
+    pending.open(SLOT, quorum)
+    return pending
+
+
+def test_an_answer_waits_until_a_majority_has_the_change() -> None:
+    pending = pending_of((ME, A, B, C, D))
+    pending.write(SLOT, b"k", 100)
+    assert pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    assert pending.is_pending(SLOT, b"k")
+    assert pending.acknowledged(SLOT, b"k", C, 100) == ["w"]
+    assert not pending.is_pending(SLOT, b"k")
+    assert pending.count == 0
+
+
+def test_a_node_alone_waits_for_nobody() -> None:
+    pending = pending_of((ME,))
+    assert pending.write(SLOT, b"k", 100) == []
+    assert not pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+
+
+def test_what_the_primary_itself_does_not_hold_for_good_is_held_by_the_others_alone() -> None:
+    pending = pending_of((ME, A, B))
+    assert pending.write(SLOT, b"k", 100, held=False) == []
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    assert pending.acknowledged(SLOT, b"k", ME, 100) == ["w"]
+    pending.write(SLOT, b"k", 200, held=False)
+    pending.hold([(SLOT, b"k")], "x", 5.0, wrote=True)
+    pending.acknowledged(SLOT, b"k", A, 200)
+    assert pending.acknowledged(SLOT, b"k", B, 200) == ["x"]
+
+
+def test_who_is_not_level_does_not_count_until_it_is() -> None:
+    pending = PendingWrites(ME)
+    quorum = SlotQuorum((ME, A, B))
+    quorum.level.add(ME)
+    pending.open(SLOT, quorum)
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    quorum.level.add(A)
+    assert pending.recount(SLOT) == ["w"]
+
+
+def test_who_is_in_no_list_does_not_count() -> None:
+    pending = pending_of((ME, A, B), level=(ME, A, B, C))
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", C, 100) == []
+
+
+def test_planned_nodes_must_have_it_too() -> None:
+    pending = pending_of((ME, A, B), (B, C, D))
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    assert pending.acknowledged(SLOT, b"k", C, 100) == []
+    assert pending.acknowledged(SLOT, b"k", B, 100) == ["w"]
+
+
+def test_a_later_change_stands_for_the_earlier_one_and_not_the_other_way_round() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "first", 5.0, wrote=True)
+    pending.write(SLOT, b"k", 200)
+    pending.hold([(SLOT, b"k")], "second", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == ["first"]
+    assert pending.is_pending(SLOT, b"k")
+    assert pending.acknowledged(SLOT, b"k", B, 200) == ["second"]
+
+
+def test_a_record_that_is_stamped_again_keeps_who_waits_for_it() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    pending.write(SLOT, b"k", 900)
+    assert pending.acknowledged(SLOT, b"k", A, 900) == ["w"]
+
+
+def test_readers_of_a_waiting_key_wait_and_others_do_not() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    assert pending.hold([(SLOT, b"k")], "r", 5.0, wrote=False)
+    assert not pending.hold([(SLOT, b"other")], "free", 5.0, wrote=False)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == ["r"]
+
+
+def test_an_answer_about_several_keys_waits_for_all_of_them() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    pending.write(SLOT, b"l", 101)
+    assert pending.hold([(SLOT, b"k"), (SLOT, b"l")], "both", 5.0, wrote=True)
+    assert pending.acknowledged(SLOT, b"l", A, 101) == []
+    assert pending.acknowledged(SLOT, b"k", B, 100) == ["both"]
+
+
+def test_those_who_may_go_together_go_in_the_order_of_their_waiting() -> None:
+    pending = PendingWrites(ME)
+    quorum = SlotQuorum((ME, A, B))
+    quorum.level.add(ME)
+    pending.open(SLOT, quorum)
+    for number in range(5):
+        pending.write(SLOT, b"%d" % (number % 3), 100 + number)
+        pending.hold([(SLOT, b"%d" % (number % 3))], number, 5.0, wrote=True)
+    for number in range(5):
+        pending.acknowledged(SLOT, b"%d" % (number % 3), A, 100 + number)
+    quorum.level.add(A)
+    assert pending.recount(SLOT) == [0, 1, 2, 3, 4]
+
+
+def test_at_its_deadline_a_writer_hears_that_nothing_is_known_and_the_key_goes_on_waiting() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    pending.hold([(SLOT, b"k")], "r", 6.0, wrote=False)
+    assert pending.overdue(4.9) == []
+    assert pending.overdue(5.0) == [Overdue("w", True)]
+    assert pending.overdue(6.0) == [Overdue("r", False)]
+    assert pending.is_pending(SLOT, b"k")
+    assert pending.hold([(SLOT, b"k")], "later", 9.0, wrote=False)
+    assert pending.acknowledged(SLOT, b"k", A, 100) == ["later"]
+
+
+def test_those_who_gave_up_do_not_gather_at_a_key_that_finds_no_majority() -> None:
+    pending = pending_of((ME, A, B))
+    pending.write(SLOT, b"k", 100)
+    for number in range(1000):
+        pending.hold([(SLOT, b"k")], number, float(number), wrote=False)
+        pending.overdue(float(number))
+    assert len(pending._slots[SLOT][b"k"].waiting) <= 1
+
+
+def test_who_waits_for_a_slot_that_is_given_up_is_told_once() -> None:
+    pending = pending_of((ME, A, B))
+    pending.open(SLOT + 1, SlotQuorum((ME, A, B)))
+    pending.write(SLOT, b"k", 100)
+    pending.write(SLOT + 1, b"l", 100)
+    pending.hold([(SLOT, b"k"), (SLOT + 1, b"l")], "both", 5.0, wrote=True)
+    pending.hold([(SLOT, b"k")], "r", 5.0, wrote=False)
+    assert pending.close(SLOT) == [Overdue("both", True), Overdue("r", False)]
+    assert pending.close(SLOT + 1) == []
+    assert pending.overdue(9.0) == []
+    assert pending.acknowledged(SLOT, b"k", A, 100) == []
+    assert pending.count == 0
+
+
+def test_at_the_bounds_no_more_commands_may_run() -> None:
+    pending = PendingWrites(ME, keys_max=2, waiters_max=2)
+    pending.open(SLOT, SlotQuorum((ME, A, B)))
+    pending.write(SLOT, b"k", 100)
+    assert not pending.is_full
+    pending.write(SLOT, b"l", 101)
+    assert pending.is_full
+    waiting = PendingWrites(ME, waiters_max=1)
+    waiting.open(SLOT, SlotQuorum((ME, A, B)))
+    waiting.write(SLOT, b"k", 100)
+    waiting.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
+    assert waiting.is_full
+
+
+@pytest.mark.parametrize(("nodes", "enough"), [((ME,), False), ((ME, A), True), ((ME, D), False), ((A, B), True), ((), False)])
+def test_more_than_half_is_a_majority(nodes: tuple[int, ...], enough: bool) -> None:
+    assert is_majority(nodes, (ME, A, B)) is enough
+
+
+def test_half_of_an_even_number_is_none() -> None:
+    assert not is_majority((ME, A), (ME, A, B, C))
+    quorum = SlotQuorum((ME, A, B, C))
+    quorum.level.update((ME, A, B, C))
+    assert quorum.reached({ME: 100, A: 100}) == 0
+    assert quorum.reached({ME: 100, A: 100, B: 90}) == 90

@@ -1,0 +1,252 @@
+"""A primary's way to serving (consistency.md, rules 1 to 4 and 12), step by step."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.replication.quorum.model.takeover import Confirm, Effect, Epoch, Pause, Phase, Probe, Ready, Serve, Settle, Take
+from hypercache.replication.quorum.model.views import Acting
+
+ME, A, B, C, D = 1, 2, 3, 4, 5
+T = 20
+"""This epoch."""
+L = 10
+"""The one before."""
+
+
+def epoch_of(
+    active: tuple[int, ...] = (ME, A, B), *, level: int = L, until: float = 0.0, former: tuple[int, int] | None = None
+) -> Epoch:
+    return Epoch(ME, Acting(T, T, ME, active), level=level, until=until, now=0.0, former=former, retry=0.5)
+
+
+def gather(epoch: Epoch, *answers: tuple[int, int, bool]) -> list[Effect]:
+    effects: list[Effect] = []
+    for node, level, equal in answers:
+        effects = epoch.answered(node, epoch._attempt, level, 0.0, equal=equal)
+    return effects
+
+
+def serving(active: tuple[int, ...] = (ME, A, B)) -> Epoch:
+    epoch = epoch_of(active)
+    epoch.start()
+    others = active[1 : len(active) // 2 + 1]
+    gather(epoch, *((node, L, True) for node in others))
+    for node in (ME, *others):
+        epoch.heard(node, T)
+    assert epoch.serves
+    return epoch
+
+
+def takes(effects: list[Effect]) -> list[Take]:
+    return [effect for effect in effects if isinstance(effect, Take)]
+
+
+def test_it_asks_all_others_to_promise() -> None:
+    assert epoch_of().start() == [Probe(A, False, 1), Probe(B, False, 1)]
+
+
+def test_where_a_majority_holds_the_same_it_settles_and_serves_once_they_know() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    effects = gather(epoch, (A, L, True))
+    assert effects == [Settle(), Probe(A, True, 1), Probe(B, True, 1)]
+    assert epoch.heard(ME, T) == []
+    assert not epoch.serves
+    assert epoch.answered(A, 1, T, 0.1, equal=True) == [Serve()]
+    assert epoch.quorum.level == {ME, A}
+
+
+def test_one_replica_is_no_majority_of_five() -> None:
+    epoch = epoch_of((ME, A, B, C, D))
+    epoch.start()
+    assert gather(epoch, (A, L, True)) == []
+    assert Settle() in gather(epoch, (B, L, True))
+    assert epoch.heard(ME, T) == epoch.heard(A, T) == []
+    assert epoch.heard(B, T) == [Serve()]
+
+
+def test_a_single_replica_serves_alone() -> None:
+    epoch = epoch_of((ME,))
+    assert epoch.start() == [Settle()]
+    assert epoch.heard(ME, T) == [Serve()]
+
+
+def test_it_counts_itself_only_once_what_it_holds_is_durable() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    gather(epoch, (A, L, True))
+    assert epoch.heard(A, T) == []
+    assert epoch.heard(B, T) == [Serve()]
+    assert ME not in epoch.quorum.level
+
+
+def test_what_an_equally_level_replica_holds_is_merged() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    assert takes(gather(epoch, (A, L, False))) == [Take(A, L, False)]
+    assert Settle() in epoch.taken(A, 0.1)
+
+
+def test_what_a_less_level_replica_holds_is_left_alone() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    effects = gather(epoch, (A, L - 5, False))
+    assert takes(effects) == []
+    assert Settle() in effects
+
+
+def test_to_what_is_more_level_its_own_yields_whatever_the_stamps_say() -> None:
+    epoch = epoch_of((ME, A, B, C, D), level=L - 5)
+    epoch.start()
+    effects = gather(epoch, (A, L, False), (B, L, False))
+    assert takes(effects) == [Take(A, L, True)]
+    assert takes(epoch.taken(A, 0.1)) == [Take(B, L, False)]
+    assert Settle() in epoch.taken(B, 0.1)
+
+
+@pytest.mark.parametrize("level", [0, L])
+def test_who_can_prove_nothing_is_in_no_majority(level: int) -> None:
+    epoch = epoch_of(level=level)
+    epoch.start()
+    assert gather(epoch, (A, 0, False)) == []
+    effects = gather(epoch, (B, L, False))
+    assert bool(takes(effects)) is bool(level)
+
+
+def test_it_knows_when_too_many_can_prove_nothing() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    gather(epoch, (A, 0, False))
+    assert epoch.forgotten == 0
+    gather(epoch, (B, 0, False))
+    assert epoch.forgotten == 2
+    assert serving().forgotten == 0
+
+
+def test_a_new_primary_waits_for_the_leases_of_former_ones() -> None:
+    epoch = epoch_of(until=2.2)
+    epoch.start()
+    assert gather(epoch, (A, L, True)) == []
+    assert epoch.phase is Phase.WAITING
+    assert epoch.tick(2.1) == []
+    assert Settle() in epoch.tick(2.2)
+
+
+def test_unless_the_former_one_has_promised_and_had_served_itself() -> None:
+    epoch = epoch_of(until=2.2, former=(A, L))
+    epoch.start()
+    assert Settle() in gather(epoch, (A, L, True))
+    other = epoch_of(until=2.2, former=(A, L))
+    other.start()
+    # It had not finished its own wait: its level is an earlier epoch.
+    assert Settle() not in gather(other, (A, L - 1, False))
+
+
+def test_a_former_primary_that_answers_late_ends_the_wait() -> None:
+    epoch = epoch_of(until=2.2, former=(B, L))
+    epoch.start()
+    assert gather(epoch, (A, L, True)) == [Probe(B, False, 1)]
+    assert Settle() in gather(epoch, (B, L, False))
+
+
+def test_a_source_that_says_nothing_more_makes_it_begin_anew() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    gather(epoch, (A, L, False))
+    assert epoch.tick(0.4) == []
+    assert epoch.tick(0.6) == [Probe(A, False, 2), Probe(B, False, 2)]
+    # What was compared with what was held before counts no more.
+    assert epoch.answered(A, 1, L, 0.7, equal=True) == []
+    assert Settle() in epoch.answered(B, 2, L, 0.7, equal=True)
+
+
+def test_what_is_not_answered_is_asked_again() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    assert epoch.tick(0.6) == [Probe(A, False, 1), Probe(B, False, 1)]
+    running = serving()
+    assert running.tick(0.6) == [Probe(B, True, 1)]
+
+
+def test_a_node_that_forgot_counts_no_more() -> None:
+    epoch = serving()
+    epoch.heard(A, 0)
+    assert epoch.quorum.level == {ME}
+    assert epoch.serves
+
+
+def test_a_stranger_never_counts() -> None:
+    epoch = serving()
+    assert epoch.heard(D, T) == []
+    assert D not in epoch.quorum.level
+
+
+def test_planned_nodes_count_once_a_majority_of_them_is_level_and_are_confirmed_then() -> None:
+    epoch = serving()
+    effects = epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (B, C, D)))
+    assert {effect.node for effect in effects if isinstance(effect, Probe)} == {B, C, D}
+    assert epoch.serves
+    assert epoch.heard(C, T) == []
+    assert not epoch.quorum.planned
+    assert epoch.heard(D, T) == [Confirm(C), Confirm(D)]
+    assert list(epoch.quorum.planned) == [B, C, D]
+    assert epoch.confirmed(C) == []
+    assert epoch.confirmed(D) == [Ready(T + 1)]
+    assert epoch.ready == T + 1
+
+
+def test_it_confirms_itself_where_it_stays() -> None:
+    epoch = serving()
+    epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
+    assert epoch.heard(C, T) == [Confirm(ME), Confirm(C)]
+    assert epoch.confirmed(ME) == []
+    assert epoch.confirmed(C) == [Ready(T + 1)]
+
+
+def test_who_forgot_meanwhile_is_not_confirmed() -> None:
+    epoch = serving()
+    epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
+    epoch.heard(C, T)
+    epoch.heard(C, 0)
+    assert epoch.confirmed(C) == []
+
+
+def test_a_plan_that_becomes_active_goes_on_without_a_pause() -> None:
+    epoch = serving()
+    epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
+    epoch.heard(C, T)
+    epoch.confirmed(ME)
+    epoch.confirmed(C)
+    effects = epoch.changed(Acting(T + 2, T, ME, (ME, C, D)))
+    assert Pause() not in effects
+    assert epoch.serves
+    assert epoch.quorum.active == (ME, C, D)
+    assert epoch.quorum.planned == ()
+
+
+def test_a_plan_that_is_given_up_leaves_the_active_list_alone() -> None:
+    epoch = serving()
+    epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
+    epoch.heard(C, T)
+    epoch.changed(Acting(T + 2, T, ME, (ME, A, B)))
+    assert epoch.serves
+    assert epoch.quorum.planned == ()
+    assert epoch.quorum.level == {ME, A}
+    assert epoch.ready == 0
+
+
+def test_under_lists_without_a_level_majority_it_pauses() -> None:
+    epoch = serving()
+    effects = epoch.changed(Acting(T + 1, T, ME, (ME, C, D)))
+    assert Pause() in effects
+    assert not epoch.serves
+    assert epoch.heard(C, T) == [Serve()]
+
+
+def test_a_change_of_lists_while_it_takes_over_begins_anew() -> None:
+    epoch = epoch_of()
+    epoch.start()
+    gather(epoch, (A, L, False))
+    effects = epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
+    assert effects == [Probe(A, False, 2), Probe(B, False, 2)]

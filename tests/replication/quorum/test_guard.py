@@ -1,0 +1,26 @@
+"""Which replies a node without a lease lets go."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from hypercache.replication.quorum.guard import QuorumGuard
+from hypercache.resp import built_in_commands
+
+
+@pytest.mark.parametrize(
+    ("lines", "held"),
+    [
+        (["lmpop x key left"], False),
+        (["zunion 0 key"], False),
+        (["lmpop 1 key left"], True),
+        (["lmpop x key left", "get key"], True),
+        (["eval script 0"], True),
+        (["dbsize"], True),
+    ],
+)
+def test_without_a_lease_only_commands_in_which_no_key_is_found_are_answered(lines, held):
+    requests = [line.encode().split() for line in lines]
+    entries = [built_in_commands().resolve(request) for request in requests]
+    guard = QuorumGuard(Mock(holds_lease=lambda: False), Mock(), patience=1.0)
+    assert guard.hold(entries, requests, Mock()) is held

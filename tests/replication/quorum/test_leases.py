@@ -1,0 +1,117 @@
+"""Who is given a lease, and when (consistency.md, rule 4)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from hypercache.cluster_state.entries import EntryKind, undecided
+from hypercache.cluster_state.state import ControlState, Member
+from hypercache.errors import NotLeaderError
+from hypercache.raft import EntryType, RaftLog, SnapshotMeta
+from hypercache.replication.quorum.lease_service import LeaseDesk, last_control_index
+from hypercache.wire import ErrorCode, Status
+from hypercache.wire.messages import LeaseResponse, LogEntry, Propose
+
+SECONDS = 2.0
+
+
+class Log:
+    """A log whose rounds end when the test says so."""
+
+    def __init__(self) -> None:
+        self.leads = True
+        self.leader = 1
+        self.applied = 9
+        self.last_control_index = 7
+        self.state = ControlState(ring_version=5, members={2: Member(2, "", boot=3)})
+        self.rounds: list[Deferred[None]] = []
+
+    def read(self) -> Deferred[None]:
+        self.rounds.append(Deferred())
+        return self.rounds[-1]
+
+
+class Desk:
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.log = Log()
+        self.desk = LeaseDesk(self.log, seconds=SECONDS, clock=self.clock)
+        self.answers: list[LeaseResponse] = []
+
+    def ask(self, *, boot: int = 3, applied: int = 7) -> None:
+        answer: Any = self.desk.request(2, boot, applied)
+        if isinstance(answer, Deferred):
+            answer.addCallback(self.answers.append)
+        else:
+            self.answers.append(answer)
+
+    def end_round(self) -> None:
+        self.log.rounds.pop(0).callback(None)
+
+
+@pytest.fixture
+def desk() -> Desk:
+    return Desk()
+
+
+def test_a_lease_is_given_behind_a_round_that_began_after_it_was_asked_for(desk: Desk) -> None:
+    desk.ask()
+    assert desk.log.rounds == []
+    desk.clock.advance(0)
+    desk.ask()
+    desk.end_round()
+    assert [answer.lease_ms for answer in desk.answers] == [2000]
+    # The one that came meanwhile waits for the next.
+    desk.clock.advance(0)
+    desk.end_round()
+    assert [answer.status for answer in desk.answers] == [Status.SUCCESS] * 2
+
+
+def test_who_has_not_applied_all_that_the_log_holds_gets_none(desk: Desk) -> None:
+    desk.ask(applied=7)
+    desk.clock.advance(0)
+    # An entry comes in while the round is on its way, committed or not.
+    desk.log.last_control_index = 8
+    desk.end_round()
+    assert [(answer.status, answer.lease_ms) for answer in desk.answers] == [(Status.RETRY_LATER, 0)]
+
+
+def test_an_earlier_start_gets_none(desk: Desk) -> None:
+    desk.ask(boot=2)
+    desk.clock.advance(0)
+    desk.end_round()
+    assert [answer.lease_ms for answer in desk.answers] == [0]
+
+
+@pytest.mark.parametrize("when", ["before", "meanwhile", "failed"])
+def test_who_does_not_lead_gives_none(desk: Desk, when: str) -> None:
+    desk.log.leads = when != "before"
+    desk.ask()
+    desk.clock.advance(0)
+    if when == "meanwhile":
+        desk.log.leads = False
+        desk.end_round()
+    elif when == "failed":
+        desk.log.rounds.pop().errback(NotLeaderError(0))
+    assert [(answer.status, answer.error_code) for answer in desk.answers] == [(Status.ERROR, ErrorCode.NOT_LEADER & 0xFF)]
+
+
+def entry(kind: int, *, of: int = EntryType.DATA) -> LogEntry:
+    return LogEntry(1, of, Propose(1, 1, 1, undecided(EntryKind(kind), b"x")).encode_payload())
+
+
+def test_the_last_entry_of_the_control_plane_counts_though_it_is_not_committed() -> None:
+    log = RaftLog(SnapshotMeta())
+    log.append([entry(1), entry(2), entry(1), entry(2), LogEntry(1, EntryType.NO_OP, b"")])
+    assert last_control_index(log, 0, 0) == 3
+    assert last_control_index(log, 3, 3) == 3
+    assert last_control_index(log, 4, 3) == 3
+    log.append([entry(1)])
+    assert last_control_index(log, 5, 3) == 6
+    # What nobody can read might be anything.
+    log.append([LogEntry(1, EntryType.DATA, b"?")])
+    assert last_control_index(log, 6, 6) == 7

@@ -1,0 +1,163 @@
+"""Stores of level quorum and what bounds or fills them: memory, and places that missing keys come from."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hypercache.config import LoadingSettings
+from hypercache.resp.replies import NIL2, OK, bulk
+from hypercache.slots import slot_of
+from hypercache.storage_tier.loading.read_through import Loading
+from tests.replication.quorum.quorums import STORE, Cluster
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network
+    from tests.replication.quorum.quorums import QuorumNode
+
+
+@pytest.fixture
+def cluster(net: Network) -> Cluster:
+    cluster = Cluster(net)
+    cluster.make()
+    return cluster
+
+
+# Memory: of one slot, since the first key of others takes more than itself.
+
+
+def test_a_full_store_refuses_writes_and_takes_deletions_which_make_room(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    assert client.run("set", "{t}first", "v") == OK
+    for node in cluster.nodes:
+        node.part.store.maxmemory = node.part.store.used_bytes() + 50_000
+    replies = [client.run("set", f"{{t}}key:{number}", bytes(1000)) for number in range(60)]
+    taken = replies.count(OK)
+    assert 20 < taken < 60
+    assert replies == [OK] * taken + [b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"] * (60 - taken)
+    assert client.run("get", "{t}key:0") == bulk(bytes(1000))
+    for number in range(5):
+        assert client.run("del", f"{{t}}key:{number}") == b":1\r\n"
+    assert client.run("set", "{t}new", "v") == OK
+
+
+def test_a_write_is_refused_before_it_would_wait_for_replicas_with_a_little_less_memory(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    assert client.run("set", "{t}first", "v") == OK
+    for number, node in enumerate(cluster.nodes):
+        node.part.store.maxmemory = node.part.store.used_bytes() + 50_000 - 2000 * number
+    replies = {client.run("set", f"{{t}}key:{number}", bytes(1000))[:4] for number in range(60)}
+    assert replies == {b"+OK\r", b"-OOM"}
+
+
+def test_full_replicas_take_deletions_though_writes_wait_for_them(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    keys = [key for number in range(60) if cluster.primary_of(key := b"key:%d" % number) is cluster.nodes[0]]
+    for key in keys[:6]:
+        assert client.run("set", key, bytes(1000)) == OK
+    # Whoever is still being compared with its primary takes all that it lacks.
+    cluster.net.run(3)
+    for node in cluster.nodes[1:]:
+        # More than the slack that replicas have.
+        node.part.store.maxmemory = node.part.store.used_bytes() * 8 // 9 - 2000
+    writer = cluster.nodes[0].client()
+    writer.send("set", keys[6], bytes(10))
+    cluster.net.run(0.5)
+    assert writer.waits
+    # The first three make the room.
+    for key in keys[:5]:
+        assert client.run("del", key) == b":1\r\n"
+    cluster.net.until(lambda: not writer.waits)
+    assert writer.replies() == OK
+
+
+# Loaders
+
+
+class Origin:
+    """An origin that has a value for each key, but for those that begin with ``no``."""
+
+    def __init__(self) -> None:
+        self.calls: list[bytes] = []
+        self.held: Deferred[Any] | None = None
+
+    def load(self, store: str, key: bytes) -> Any:
+        self.calls.append(key)
+        return self.held or (None if key.startswith(b"no") else b"of " + key)
+
+    def close(self) -> None:
+        """Nothing is open."""
+
+
+def load_into(cluster: Cluster, origin: Origin) -> None:
+    for node in cluster.nodes:
+        loading = Loading(
+            origin,
+            LoadingSettings(stores=(STORE,), ttl=60.0, beta=0.0),
+            keyspace=node.keyspace,
+            clock=node.clock,
+            wall=node.wall,
+            rng=random.Random(1),
+            changed=node.replication.changes.poke,
+        )
+        loading.attach()
+
+
+def holders(cluster: Cluster, key: bytes, value: bytes) -> list[QuorumNode]:
+    return [node for node in cluster.nodes if node.clock.alive and node.held(key) == value]
+
+
+def test_a_missing_key_is_loaded_once_and_a_majority_has_it_before_anybody_sees_it(cluster: Cluster) -> None:
+    origin = Origin()
+    load_into(cluster, origin)
+    clients = [node.client() for node in cluster.nodes]
+    for client in clients:
+        client.send("get", "k")
+    while all(client.waits for client in clients):
+        cluster.net.clock.advance(0.001)
+    assert len(holders(cluster, b"k", b"of k")) >= 2
+    cluster.net.until(lambda: not any(client.waits for client in clients))
+    assert [client.replies() for client in clients] == [bulk(b"of k")] * 3
+    assert origin.calls == [b"k"]
+    # Its successor has it, too, and asks nobody.
+    cluster.primary_of(b"k").kill()
+    cluster.served()
+    survivor = next(node for node in cluster.nodes if node.clock.alive)
+    assert survivor.client().run("get", "k") == bulk(b"of k")
+    assert survivor.client().run("get", "none") == NIL2
+    assert origin.calls == [b"k", b"none"]
+
+
+def test_what_a_client_wrote_is_not_replaced_by_what_is_loaded(cluster: Cluster) -> None:
+    origin = Origin()
+    load_into(cluster, origin)
+    held = origin.held = Deferred()
+    reader, writer = cluster.nodes[0].client(), cluster.nodes[1].client()
+    reader.send("get", "k")
+    cluster.net.run(0.1)
+    assert writer.run("set", "k", "new") == OK
+    held.callback(b"old")
+    cluster.net.until(lambda: not reader.waits)
+    assert reader.replies() == bulk(b"new")
+
+
+def test_a_node_that_lost_the_key_meanwhile_keeps_nothing_of_what_it_loads(cluster: Cluster) -> None:
+    origin = Origin()
+    load_into(cluster, origin)
+    held = origin.held = Deferred()
+    primary = cluster.primary_of(b"k")
+    reader = primary.client()
+    reader.send("get", "k")
+    cluster.net.run(0.1)
+    assert origin.calls == [b"k"]
+    cluster.cut(primary)
+    others = cluster.others(primary)
+    cluster.net.until(lambda: any(node.part.primary.owned[slot_of(b"k")] for node in others), 30)
+    cluster.net.heal()
+    cluster.net.until(lambda: not primary.part.primary.owned[slot_of(b"k")], 30)
+    held.callback(b"late")
+    cluster.net.run(1)
+    assert holders(cluster, b"k", b"late") == []

@@ -1,0 +1,139 @@
+"""Restarts of nodes that keep their stores of level quorum on a disk (consistency.md, rule 3; docs/quorum.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.defer import ensureDeferred
+
+from hypercache.replication.quorum import manager
+from hypercache.resp.definitions import StoreRequest
+from hypercache.roles.process.step_down import hand_over
+from hypercache.slots import SLOTS
+from tests.replication.quorum.quorums import STORE, Cluster, QuorumNode
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network
+
+ALWAYS = ("mode=log", "fsync=always", "segment=262144")
+
+
+@pytest.fixture
+def cluster(net: Network) -> Cluster:
+    cluster = Cluster(net)
+    cluster.make()
+    return cluster
+
+
+def fill(cluster: Cluster, count: int = 40) -> None:
+    client = cluster.nodes[0].client()
+    for number in range(count):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    assert client.run("del", "key:7") == b":1\r\n"
+
+
+def found(cluster: Cluster, count: int = 40) -> None:
+    for node in cluster.nodes:
+        client = node.client()
+        for number in range(count):
+            shown = str(number)
+            expected = b"$-1\r\n" if number == 7 else f"${len(shown)}\r\n{shown}\r\n".encode()
+            assert client.run("get", f"key:{number}") == expected
+
+
+def outage(cluster: Cluster) -> None:
+    """Take the power from all nodes at once, and give it back."""
+    for node in cluster.nodes:
+        node.kill()
+    cluster.net.run(0.1)
+    for number in (1, 2, 3):
+        cluster.add(number)
+
+
+def test_a_store_comes_back_by_itself_after_an_outage_of_all_nodes_whose_disks_have_all_they_acknowledged(net: Network) -> None:
+    cluster = Cluster(net, keeps=ALWAYS)
+    cluster.make()
+    fill(cluster)
+    outage(cluster)
+    cluster.served(30)
+    found(cluster)
+    assert cluster.nodes[0].client().run("set", "key:1", 1) == b"+OK\r\n"
+    assert not any(node.failures for node in cluster.nodes)
+
+
+def created_at_once(node: QuorumNode) -> list[bytes]:
+    replies: list[bytes] = []
+    node.named.create(StoreRequest(STORE, "quorum", 0, 0, "none", 0), replies.append)
+    return replies
+
+
+def test_a_store_that_is_asked_for_before_the_cluster_is_founded_is_served(net: Network) -> None:
+    node = QuorumNode(net, 1, agrees=True)
+    net.nodes.append(node)
+    replies = created_at_once(node)
+    net.until(lambda: replies)
+    assert replies == [b"+OK\r\n"]
+    assert node.client().run("set", "key", 1) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("asked", [0, 1, 2])
+def test_a_store_that_is_asked_for_while_all_nodes_start_is_served(net: Network, asked: int) -> None:
+    cluster = Cluster(net)
+    outage(cluster)
+    replies = created_at_once(cluster.nodes[asked])
+    net.until(lambda: replies)
+    assert replies == [b"+OK\r\n"]
+    cluster.served(30)
+
+
+def test_no_store_is_made_by_a_node_whose_start_nobody_knows_of(net: Network) -> None:
+    cluster = Cluster(net)
+    for node in cluster.nodes:
+        node.kill()
+    replies = created_at_once(cluster.add(1))
+    net.until(lambda: replies)
+    assert replies[0].startswith(b"-CLUSTERDOWN no leader")
+
+
+def test_deletions_are_remembered_while_a_node_is_away(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "QUORUM_WHOLE_SECONDS", 1.0)
+    cluster = Cluster(net)
+    cluster.make()
+    parts = [node.part.store for node in cluster.nodes]
+    net.until(lambda: all(store.forgets for store in parts), 5)
+    cluster.nodes[2].kill()
+    net.until(lambda: not any(store.forgets for store in parts[:2]), 10)
+
+
+def test_a_node_that_stops_hands_over_what_it_serves_while_it_is_there(cluster: Cluster) -> None:
+    net, leaving = cluster.net, cluster.nodes[1]
+    key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is leaving)
+    client = cluster.nodes[0].client()
+    assert client.run("set", key, 0) == b"+OK\r\n"
+    done: list[object] = []
+    ensureDeferred(hand_over(leaving.server, leaving.control, leaving.clock)).addBoth(done.append)
+    longest, number = 0.0, 0
+    while not done:
+        began, number = net.clock.seconds(), number + 1
+        assert client.run("set", key, number) == b"+OK\r\n"
+        longest = max(longest, net.clock.seconds() - began)
+    assert done == [None]
+    # Nobody waits for a lease to end, nor for a death to be noticed.
+    assert longest < 0.5
+    assert not any(leaving.part.primary.owned)
+    assert cluster.serving() == SLOTS
+    leaving.kill()
+    shown = str(number)
+    assert client.run("get", key) == f"${len(shown)}\r\n{shown}\r\n".encode()
+
+
+def test_a_node_without_the_majority_of_its_slots_asks_to_be_passed_over_until_it_reaches_one_again(cluster: Cluster) -> None:
+    node = cluster.nodes[1]
+    assert node.quorum.reaches_enough()
+    cluster.cut(node)
+    cluster.net.until(lambda: not node.quorum.reaches_enough(), 30)
+    assert not node.quorum.holds_lease()
+    cluster.net.heal()
+    cluster.net.until(node.quorum.reaches_enough, 30)
+    cluster.served()

@@ -1,0 +1,478 @@
+"""Stores of level quorum on real nodes, links, log and clocks of memory (consistency.md, rules 1 to 4, 9, 12)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.changes.apply import NOT_A_MEMBER
+from hypercache.cluster_state.commands import CreateStore, DropStore, SetMemberState, SetWeight
+from hypercache.cluster_state.state import MemberState
+from hypercache.slots import SLOTS, slot_of
+from hypercache.wire import ErrorCode, Extension
+from hypercache.wire.messages import ComparedSlots, GenericError, QuorumCompare, QuorumCompared, QuorumWrite, ReplicateData
+from tests.cluster.network import Network
+from tests.replication.quorum.quorums import LEASE_SECONDS, STORE, TIMEOUT_SECONDS, Cluster, QuorumNode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@pytest.fixture
+def cluster(net: Network) -> Cluster:
+    cluster = Cluster(net)
+    cluster.make()
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A cluster in which tests harm nobody, so that they can share it."""
+    network = Network(tmp_path_factory.mktemp("whole"))
+    cluster = Cluster(network)
+    cluster.make()
+    yield cluster
+    network.close()
+
+
+def kept_by(cluster: Cluster, key: bytes, value: bytes) -> int:
+    """Return how many nodes hold a value."""
+    return sum(node.clock.alive and node.held(key) == value for node in cluster.nodes)
+
+
+def test_a_store_that_is_made_is_served_soon_and_every_node_answers_for_every_key(whole: Cluster) -> None:
+    clients = [node.client() for node in whole.nodes]
+    for number in range(30):
+        assert clients[number % 3].run("set", f"key:{number}", number) == b"+OK\r\n"
+    for number in range(30):
+        shown = str(number)
+        assert clients[(number + 1) % 3].run("get", f"key:{number}") == f"${len(shown)}\r\n{shown}\r\n".encode()
+    assert clients[0].run("mget", "key:1", "key:2", "none") == b"*3\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n"
+    assert clients[0].run("dbsize") == b":30\r\n"
+    assert clients[1].run("flushdb") == b"+OK\r\n"
+    assert clients[2].run("dbsize") == b":0\r\n"
+    assert clients[0].run("get", "key:3") == b"$-1\r\n"
+    assert clients[0].run("set", "key:3", "new") == b"+OK\r\n"
+    assert clients[2].run("keys", "*") == b"*1\r\n$5\r\nkey:3\r\n"
+    assert not any(node.failures for node in whole.nodes)
+
+
+def test_a_write_is_answered_when_a_majority_has_it(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    one, other = cluster.others(primary)
+    cluster.net.cut(primary, other)
+    assert primary.client().run("set", "k", "v") == b"+OK\r\n"
+    assert (one.held(b"k"), other.held(b"k")) == (b"v", None)
+
+
+def test_what_no_majority_has_is_not_answered_and_its_key_waits(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    assert primary.client().run("set", "k", "old") == b"+OK\r\n"
+    cluster.cut(primary)
+    writer, reader, other = primary.client(), primary.client(), primary.client()
+    writer.send("set", "k", "new")
+    reader.send("get", "k")
+    cluster.net.run(0.5)
+    # It reads nothing that nobody else may ever see, and nothing that is older.
+    assert (writer.replies(), reader.replies()) == (b"", b"")
+    # A key that nothing waits for is answered while the lease runs.
+    assert other.run("get", "{k}other", seconds=0.1) == b"$-1\r\n"
+
+
+def test_an_answer_that_waits_for_too_long_says_that_nobody_knows(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    cluster.cut(primary)
+    writer, reader = primary.client(), primary.client()
+    writer.send("set", "k", "new")
+    reader.send("get", "k")
+    cluster.net.run(TIMEOUT_SECONDS)
+    assert writer.replies().startswith(b"-UNKNOWN")
+    assert reader.replies().startswith(b"-TRYAGAIN")
+    assert primary.held(b"k") == b"new"
+    cluster.net.heal()
+    cluster.settle()
+    cluster.served()
+    # It is there, or another one's is: what is read first stays.
+    assert cluster.primary_of(b"k").client().run("get", "k") in (b"$3\r\nnew\r\n", b"$-1\r\n")
+
+
+def test_a_write_short_of_its_majority_is_answered_when_the_others_are_back_in_time(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    cluster.cut(primary)
+    writer = primary.client()
+    writer.send("set", "k", "new")
+    cluster.net.run(0.3)
+    cluster.net.heal()
+    for other in cluster.others(primary):
+        cluster.net.reset(primary, other)
+    cluster.net.until(lambda: not writer.waits, TIMEOUT_SECONDS)
+    assert writer.replies() == b"+OK\r\n"
+    assert kept_by(cluster, b"k", b"new") >= 2
+
+
+def test_a_primary_that_is_cut_off_answers_no_read_once_another_may_serve(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    assert primary.client().run("set", "k", "old") == b"+OK\r\n"
+    old = primary.client()
+    cluster.cut(primary)
+    writer = cluster.others(primary)[0].client()
+    seen: list[bytes] = []
+    written = False
+    while not written:
+        writer.send("set", "k", "new")
+        while writer.waits:
+            reader = primary.client()
+            reader.send("get", "k")
+            cluster.net.run(0.05)
+            seen.append(reader.replies())
+        written = writer.replies() == b"+OK\r\n"
+        assert len(seen) < 1000
+    assert b"$3\r\nold\r\n" in seen
+    # From the moment on in which the other side has written, this one answers nothing.
+    assert b"old" not in old.replies()
+    old.send("get", "k")
+    cluster.net.run(TIMEOUT_SECONDS + 1)
+    assert b"old" not in old.replies()
+
+
+def test_a_successor_serves_no_slot_before_the_lease_of_the_one_before_has_ended(cluster: Cluster) -> None:
+    leader = next(node for node in cluster.nodes if node.leads)
+    primary = cluster.others(leader)[0]
+    key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is primary)
+    slot = slot_of(key)
+    cluster.net.run(1)
+    cluster.cut(primary)
+    # It is passed over while its lease runs, and does not hear of that.
+    assert leader.propose(SetMemberState(primary.id, MemberState.DOWN)).ok
+    assert primary.quorum.holds_lease()
+    others = cluster.others(primary)
+    began = cluster.net.clock.seconds()
+    cluster.net.until(lambda: any(node.part.primary.owned[slot] for node in others), 20)
+    assert not primary.quorum.holds_lease()
+    assert cluster.net.clock.seconds() - began > LEASE_SECONDS
+
+
+def test_a_successor_need_not_wait_for_one_that_has_heard_of_it(cluster: Cluster) -> None:
+    primary = next(node for node in cluster.nodes if not node.leads)
+    slot = next(slot for slot in range(SLOTS) if primary.part.primary.owned[slot])
+    primary.control.step_back()
+    cluster.net.until(lambda: any(node.part.primary.owned[slot] for node in cluster.others(primary)), LEASE_SECONDS / 2)
+    assert not primary.part.primary.owned[slot]
+
+
+def test_all_that_was_acknowledged_outlives_its_primary(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    for number in range(60):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    assert client.run("del", "key:7") == b":1\r\n"
+    victim = next(node for node in cluster.nodes[1:])
+    victim.kill()
+    cluster.served(30)
+    for node in cluster.others(victim):
+        client = node.client()
+        for number in range(60):
+            shown = str(number)
+            expected = b"$-1\r\n" if number == 7 else f"${len(shown)}\r\n{shown}\r\n".encode()
+            assert client.run("get", f"key:{number}") == expected
+
+
+def test_a_replica_that_starts_again_counts_only_once_it_holds_everything(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    for number in range(60):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    victim = cluster.nodes[2]
+    victim.kill()
+    cluster.net.run(0.2)
+    again = cluster.add(3)
+    keys = [b"key:%d" % number for number in range(60)]
+    cluster.net.until(lambda: STORE in again.quorum.stores, 20)
+    part = again.part
+    assert not any(part.levels.level(slot) for slot in map(slot_of, keys))
+    while not all(part.levels.level(slot) for slot in map(slot_of, keys)):
+        cluster.net.run(0.01)
+        for number, key in enumerate(keys):
+            # Level is what holds everything.
+            assert not part.levels.level(slot_of(key)) or again.held(key) == b"%d" % number
+    cluster.settle()
+    cluster.served()
+    assert all(part.levels.level(slot) for slot in range(SLOTS))
+    assert [again.held(b"key:%d" % number) for number in range(60)] == [b"%d" % number for number in range(60)]
+
+
+def test_what_a_majority_has_forgotten_is_not_served_but_by_its_primary(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    mine = next(b"m%d" % number for number in range(100) if cluster.primary_of(b"m%d" % number) is cluster.nodes[0])
+    theirs = next(b"t%d" % number for number in range(100) if cluster.primary_of(b"t%d" % number) is cluster.nodes[1])
+    for key in (mine, theirs):
+        assert client.run("set", key, "v") == b"+OK\r\n"
+    served = sum(cluster.nodes[0].part.primary.owned)
+    for number in (2, 3):
+        cluster.nodes[number - 1].kill()
+    cluster.net.run(0.1)
+    for number in (2, 3):
+        cluster.add(number)
+    # One of three holds what it acknowledged: it cannot know what the two others did; but what it wrote itself.
+    cluster.net.run(20)
+    assert cluster.serving() == served
+    assert cluster.nodes[1].client().run("get", mine) == b"$1\r\nv\r\n"
+    for node in cluster.nodes:
+        # It says what to type, whoever is asked.
+        refused = node.client().run("get", theirs)
+        assert refused.startswith(b"-CLUSTERDOWN 2 of the 3 replicas of hash slot %d have started again" % slot_of(theirs))
+        assert refused.endswith(b"HYPERCACHE.STORE RECOVER sure ACCEPT-LOSS\r\n")
+
+
+def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    for number in range(30):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    for number in (2, 3):
+        cluster.nodes[number - 1].kill()
+    cluster.net.run(0.1)
+    for number in (2, 3):
+        cluster.add(number)
+    cluster.net.run(10)
+    assert cluster.serving() < SLOTS
+    refused = cluster.nodes[0].client().run("hypercache.store", "recover", STORE, "please")
+    assert refused.startswith(b"-ERR what was acknowledged may be lost by this")
+    assert cluster.nodes[0].client().run("hypercache.store", "recover", STORE, "accept-loss") == b"+OK\r\n"
+    cluster.served()
+    for number in range(30):
+        # Who was not restarted had a copy of each.
+        shown = str(number)
+        assert cluster.nodes[1].client().run("get", f"key:{number}") == f"${len(shown)}\r\n{shown}\r\n".encode()
+    assert cluster.nodes[0].client().run("hypercache.store", "recover", "none", "accept-loss").startswith(b"-ERR no such store")
+
+
+def test_a_value_that_no_frame_holds_is_refused_before_it_is_written(whole: Cluster) -> None:
+    for node in whole.nodes:
+        node.quorum.value_max = 1000
+    client = whole.nodes[0].client()
+    assert client.run("set", "k", "x" * 1001).startswith(b"-ERR a value of a store of level quorum has at most 1000 bytes")
+    assert client.run("set", "k", "x" * 900) == b"+OK\r\n"
+    assert client.run("append", "k", "x" * 200).startswith(b"-ERR")
+    assert client.run("setrange", "k", 2000, "x").startswith(b"-ERR")
+    assert client.run("strlen", "k") == b":900\r\n"
+    for node in whole.nodes:
+        node.quorum.value_max = 1 << 20
+
+
+def test_the_bound_on_values_holds_where_compiled_code_runs_the_commands(whole: Cluster) -> None:
+    for node in whole.nodes:
+        node.quorum.value_max = 2_000_000
+    client = whole.nodes[0].client()
+    assert client.run("set", "k", "x" * 2_000_001).startswith(b"-ERR a value of a store of level quorum has at most 2000000 bytes")
+    assert client.run("set", "k", "x" * 1_999_900) == b"+OK\r\n"
+    assert client.run("append", "k", "x" * 200).startswith(b"-ERR")
+    assert client.run("setrange", "k", 3_000_000, "x").startswith(b"-ERR")
+    assert client.run("strlen", "k") == b":1999900\r\n"
+    for node in whole.nodes:
+        node.quorum.value_max = 1 << 30
+
+
+def test_a_deadline_that_has_passed_is_a_write_of_the_primary(cluster: Cluster) -> None:
+    primary = cluster.primary_of(b"k")
+    assert primary.client().run("set", "k", "v", "px", 500) == b"+OK\r\n"
+    cluster.net.until(lambda: kept_by(cluster, b"k", b"v") == 3)
+    cluster.cut(primary)
+    cluster.net.run(0.7)
+    reader = primary.client()
+    reader.send("get", "k")
+    cluster.net.run(0.2)
+    # No reader sees it gone before others know, and nobody drops it alone.
+    assert reader.replies() == b""
+    assert [other.held(b"k") for other in cluster.others(primary)] == [b"v", b"v"]
+
+
+def test_keys_expire_everywhere_without_being_asked_for(whole: Cluster) -> None:
+    client = whole.nodes[0].client()
+    for number in range(20):
+        assert client.run("set", f"key:{number}", number, "px", 300) == b"+OK\r\n"
+    whole.net.until(lambda: not any(node.held(b"key:%d" % number) for node in whole.nodes for number in range(20)))
+    assert client.run("get", "key:3") == b"$-1\r\n"
+
+
+def test_a_node_that_joins_holds_everything_before_the_ring_counts_on_it(cluster: Cluster) -> None:
+    client = cluster.nodes[0].client()
+    for number in range(60):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    newcomer = cluster.add()
+    written = 60
+    state = cluster.nodes[0].agreed
+    while newcomer.id not in {each.node_id for each in state.ring}:
+        assert client.run("set", f"key:{written}", written) == b"+OK\r\n"
+        written += 1
+        cluster.net.run(0.05)
+        state = cluster.nodes[0].agreed
+        assert written < 1000
+    cluster.settle()
+    cluster.served()
+    for number in range(written):
+        key = b"key:%d" % number
+        # The primary of each has it without asking anybody.
+        assert cluster.primary_of(key).held(key) == b"%d" % number
+        assert kept_by(cluster, key, b"%d" % number) >= 2
+    assert 0 < sum(newcomer.part.primary.owned) < SLOTS
+
+
+def test_a_node_that_is_drained_gives_up_nothing_that_others_lack(net: Network) -> None:
+    cluster = Cluster(net, 4)
+    cluster.make()
+    client = cluster.nodes[0].client()
+    for number in range(60):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    drained = cluster.nodes[3]
+    leader = next(node for node in cluster.nodes if node.leads)
+    assert leader.propose(SetWeight(drained.id, 0)).ok
+    net.until(lambda: drained.id not in {each.node_id for each in leader.agreed.ring}, 30)
+    net.until(lambda: cluster.serving() == SLOTS, 20)
+    drained.kill()
+    net.run(0.5)
+    for number in range(60):
+        shown = str(number)
+        assert client.run("get", f"key:{number}") == f"${len(shown)}\r\n{shown}\r\n".encode()
+
+
+def test_a_plan_is_not_carried_out_before_every_primary_is_ready_for_it(net: Network) -> None:
+    cluster = Cluster(net)
+    cluster.make(replicas=1)
+    leader, one, other = cluster.nodes
+    client = leader.client()
+    for number in range(60):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    newcomer = cluster.add()
+    # One primary cannot reach it, and so cannot level it.
+    cluster.net.cut(one, newcomer)
+    cluster.net.run(12)
+    assert leader.agreed.plan is not None
+    assert (one.quorum.unready(0) > 0, other.quorum.unready(0)) == (True, 0)
+    cluster.net.heal()
+    cluster.net.until(lambda: newcomer.id in {each.node_id for each in leader.agreed.ring}, 20)
+
+
+def test_a_store_that_is_made_anew_holds_nothing_of_the_one_before(whole: Cluster) -> None:
+    assert whole.nodes[0].client().run("set", "k", "v") == b"+OK\r\n"
+    leader = next(node for node in whole.nodes if node.leads)
+    assert leader.propose(DropStore(STORE)).ok
+    whole.net.until(lambda: not any(node.quorum.stores for node in whole.nodes))
+    whole.make()
+    assert whole.nodes[1].client().run("get", "k") == b"$-1\r\n"
+    assert whole.nodes[1].client().run("set", "k", "w") == b"+OK\r\n"
+
+
+def test_who_was_away_while_a_store_was_emptied_brings_nothing_back(cluster: Cluster) -> None:
+    leader = next(node for node in cluster.nodes if node.leads)
+    away, door = cluster.others(leader)
+    client = door.client()
+    for number in range(20):
+        assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
+    cluster.net.until(lambda: kept_by(cluster, b"key:3", b"3") == 3)
+    stale, writer = away.client(), away.client()
+    cluster.cut(away)
+    others = (leader, door)
+    cluster.net.until(lambda: sum(sum(node.part.primary.owned) for node in others) == SLOTS, 30)
+    assert client.run("flushall") == b"+OK\r\n"
+    stale.send("get", "key:3")
+    writer.send("set", "key:4", "lost")
+    cluster.net.run(TIMEOUT_SECONDS + 1)
+    assert b"$1" not in stale.replies()
+    assert b"+OK" not in writer.replies()
+    assert client.run("set", "key:5", "new") == b"+OK\r\n"
+    cluster.net.heal()
+    cluster.settle()
+    cluster.served()
+    assert away.client().run("keys", "*") == b"*1\r\n$5\r\nkey:5\r\n"
+    assert not any(node.held(b"key:3") for node in cluster.nodes)
+
+
+def test_members_that_do_not_name_a_view_write_nothing(whole: Cluster) -> None:
+    one: QuorumNode = whole.nodes[0]
+    one.applier.refuses_quorum = True
+    message = ReplicateData(1, 0, STORE, b"other", b"v")
+    stamp = one.part.store.next_stamp()
+    assert one.applier.apply(message, Extension(stamp=stamp), one.now_ms(), member=True) == NOT_A_MEMBER
+    assert one.held(b"other") is None
+
+
+@pytest.mark.parametrize(("slots", "digests"), [(b"\0\1\0\2", 1), (b"\0\1", 2), (b"\x40\0", 1), (b"\xff\xff", 1)])
+def test_slots_that_there_are_not_and_digests_of_none_are_refused(whole: Cluster, slots: bytes, digests: int) -> None:
+    one, other = whole.nodes[:2]
+    message = QuorumCompare(one.quorum.version, STORE, (ComparedSlots(0, False, slots, bytes(8 * digests)),))
+    refused = one.quorum.take("compare", other.id, message)
+    assert isinstance(refused, GenericError)
+    assert refused.error_code == ErrorCode.MALFORMED_MESSAGE
+
+
+def test_a_lease_is_renewed_in_time_and_ends_without_the_leader(cluster: Cluster) -> None:
+    for _ in range(50):
+        cluster.net.run(0.2)
+        assert cluster.leased()
+    follower = next(node for node in cluster.nodes if not node.leads)
+    cluster.cut(follower)
+    cluster.net.run(LEASE_SECONDS + 0.1)
+    assert not follower.quorum.holds_lease()
+
+
+def test_a_message_is_answered_by_the_version_that_its_sender_goes_by_and_no_other(whole: Cluster) -> None:
+    one, other = whole.nodes[:2]
+    version = one.quorum.version
+
+    def asked(view: int) -> Any:
+        return one.quorum.take("compare", other.id, QuorumCompare(view, STORE, (ComparedSlots(0, False, b"\0\1", bytes(8)),)))
+
+    assert isinstance(asked(version), QuorumCompared)
+    refused = asked(version - 1)
+    assert isinstance(refused, GenericError)
+    assert refused.error_code == ErrorCode.STALE_RING
+    # What it has not heard of yet it answers when it has.
+    answers: list[Any] = []
+    asked(version + 1).addCallback(answers.append)
+    whole.net.run(0.2)
+    assert answers == []
+    leader = next(node for node in whole.nodes if node.leads)
+    assert leader.propose(CreateStore("more", "quorum")).ok
+    whole.net.until(lambda: answers)
+    assert isinstance(answers[0], QuorumCompared)
+    # Or never.
+    late = asked(version + 9)
+    late.addCallback(answers.append)
+    whole.net.run(3)
+    assert isinstance(answers[1], GenericError)
+
+
+def test_a_replica_is_told_whole_what_a_command_has_changed(cluster: Cluster) -> None:
+    home = cluster.primary_of(b"{t}")
+    told: list[tuple[int, dict[bytes, bytes]]] = []
+    ask = home.part.primary.ask
+
+    def asked(node_id: int, message: Any, sink: Any) -> bool:
+        if isinstance(message, QuorumWrite):
+            told.append((node_id, {record.key: record.value for record in message.records}))
+        return bool(ask(node_id, message, sink))
+
+    home.part.primary.ask = asked
+    writers = [home.client() for _ in range(20)]
+    names = [b"{t}%d" % number for number in range(700)]
+    for number, writer in enumerate(writers):
+        # More than a message has of single changes, by count and by bytes; other keys are written all the time.
+        writer.send("mset", *[part for name in names for part in (name, b"%d" % number * 300)])
+        writer.send("set", b"other%d" % number, "v")
+    cluster.net.until(lambda: not any(writer.waits for writer in writers))
+    held: dict[int, dict[bytes, bytes]] = {}
+    for node_id, records in told:
+        held.setdefault(node_id, {}).update(records)
+        assert len({held[node_id].get(name) for name in names}) == 1
+    assert len(held) == 2
+
+
+def test_clients_share_no_message_while_a_slot_may_be_without_its_majority(net: Network) -> None:
+    cluster = Cluster(net)
+    cluster.make(replicas=2)
+    node = cluster.nodes[0]
+    session = node.client().session
+    net.until(lambda: any(node.router.passes_on_guarded(session)), 1)
+    net.cut(node, cluster.nodes[2])
+    net.reset(node, cluster.nodes[2])
+    net.until(lambda: not any(node.router.passes_on_guarded(session)), 0.5)
+    assert node.quorum.holds_lease()

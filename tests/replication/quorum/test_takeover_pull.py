@@ -1,0 +1,74 @@
+"""A new primary that was left behind takes a slot from several replicas of a later epoch."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hypercache.changes.stamps import make_stamp
+from hypercache.replication.quorum.contracts import Forgetful
+from hypercache.replication.quorum.model.takeover import Phase
+from hypercache.replication.quorum.model.views import Acting, SlotViews
+from hypercache.replication.quorum.primary import QuorumPrimary
+from hypercache.replication.quorum.replica import QuorumReplica
+from hypercache.slots import slot_of
+from hypercache.store import Keyspace
+from hypercache.testing.quorum.simulation import simulate_data
+from hypercache.wire.messages import QuorumCompare
+
+KEY = b"{a}key"
+SLOT = slot_of(KEY)
+VIEW = 7
+Held = tuple[bytes, int] | None
+
+
+def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
+    keyspace, levels = Keyspace(origin=origin, rng=random.Random(1)), SlotViews()
+    store = keyspace.stores["default"]
+    store.dirty, store.expires_alone = {}, False
+    if held is not None:
+        store.apply_put(KEY, held[0], 0, make_stamp(held[1], 9))
+    levels.reach(SLOT, level)
+    return keyspace, levels
+
+
+def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
+    """Return what a primary of five has of the key when it has taken the slot from two that are ahead of it."""
+    asked: list[tuple[int, Any, Any]] = []
+    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=Forgetful(), seconds=lambda: 0.0, stir=lambda: None)
+    node.is_linked = lambda node_id: node_id in replicas
+    node.ask = lambda *question: not asked.append(question)
+    replicas = {}
+    for node_id, held in ((2, first), (3, second)):
+        keyspace, levels = holding(node_id, 5, held)
+        replicas[node_id] = QuorumReplica(node, keyspace, keyspace.stores["default"], levels)
+    keyspace, levels = holding(1, 2, own)
+    primary = QuorumPrimary(node, keyspace.stores["default"], levels, outbox_max=10)
+    primary.begin([SLOT], Acting(VIEW, VIEW, 1, (1, 2, 3, 4, 5)), until=9.0, former=None)
+    primary.send()
+    while asked:
+        node_id, message, sink = asked.pop(0)
+        replica = replicas[node_id]
+        sink(replica.compare(1, message) if isinstance(message, QuorumCompare) else replica.copy(message))
+        primary.send()
+    assert primary.epochs[SLOT].phase is Phase.WAITING
+    return primary.store.peek(KEY)
+
+
+@pytest.mark.parametrize("own", [None, (b"own", 5), (b"own", 15), (b"own", 25)])
+@pytest.mark.parametrize("other", [None, (b"older", 10)])
+def test_the_latest_change_of_any_of_them_stays_whatever_the_primary_had(own: Held, other: Held) -> None:
+    latest = b"acknowledged", 20
+    assert taken_over(own, other, latest) == taken_over(own, latest, other) == b"acknowledged"
+
+
+def test_what_the_primary_alone_had_goes() -> None:
+    assert taken_over((b"own", 25), None, None) is None
+
+
+@pytest.mark.parametrize("seed", [901122, 901998], ids=["a write that the second replica alone has", "a pull without a link"])
+def test_simulations_that_have_gone_wrong(seed: int) -> None:
+    assert simulate_data(seed).answered

@@ -1,0 +1,115 @@
+"""An answer for which nobody waits may be put off; who does wait for answers sends a prompt, which is answered at once."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hypercache.changes.apply import DONE, RETRY_LATER
+from hypercache.changes.message_builder import records_request
+from hypercache.changes.outbox import COPIED, Alike
+from hypercache.changes.record_batches import PROMPT, tell_keys
+from hypercache.limits import REPLICATION_RETRY_FIRST_MS
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.wire import Extension, Operation
+from hypercache.wire.messages import ReplicateData, ReplicateResponse
+from tests.changes.pipes import opened
+from tests.replication.stream.test_feed import LATER, NOW_MS, Source
+
+NUMBER = 900
+
+
+def prompts(source: Source) -> list[bytes]:
+    return [event.message.value for event in opened(source.feed.next_prompt(source.keyspace.stores, NUMBER))]
+
+
+def test_a_prompt_follows_what_is_not_answered_where_somebody_waits_for_that() -> None:
+    source = Source()
+    source.feed.prompt()
+    assert prompts(source) == []
+    source.store.put(b"k", b"v")
+    source.produce()
+    assert prompts(source) == []
+    source.feed.prompt()
+    assert prompts(source) == [PROMPT]
+    assert prompts(source) == []
+
+
+def test_a_prompt_follows_what_closes_the_window() -> None:
+    source = Source(window_count=1)
+    source.store.put(b"k", b"v")
+    source.produce()
+    assert prompts(source) == [PROMPT]
+
+
+@pytest.mark.parametrize("answer", [DONE, LATER])
+def test_a_prompt_is_never_sent_again(answer: ReplicateResponse) -> None:
+    source = Source()
+    source.store.put(b"k", b"v")
+    source.produce()
+    source.feed.prompt()
+    assert prompts(source) == [PROMPT]
+    source.answer(1)
+    source.feed.answered(NUMBER, answer, 0)
+    assert source.feed.is_in_sync
+    assert not source.feed.setbacks
+
+
+def test_a_base_peer_gets_no_prompt() -> None:
+    source = Source(extended=False, window_count=1)
+    source.store.put(b"k", b"v")
+    source.produce()
+    source.feed.prompt()
+    assert source.feed.next_prompt(source.keyspace.stores, NUMBER) == []
+
+
+def test_records_that_were_told_past_the_outbox_and_put_off_are_told_again() -> None:
+    source = Source()
+    keys = [b"1", b"2", b"3"]
+    for key in keys:
+        source.store.put(key, b"v")
+    source.store.dirty.clear()
+    assert source.feed.takes_runs
+    told, run, alone, _ = tell_keys(source.store, keys, 0, COPIED)
+    assert (run, alone) == (keys, [])
+    request = records_request("default", told, NUMBER)
+    [event] = opened(source.feed.tell(source.store, request, Alike(run, COPIED), NUMBER))
+    assert event.message.value == told
+    assert not source.feed.is_in_sync
+    source.feed.answered(NUMBER, LATER, NOW_MS)
+    assert not source.feed.takes_runs or source.feed.waiting == len(keys)
+    [(operation, _, value, *_)] = source.produce(NOW_MS + REPLICATION_RETRY_FIRST_MS)
+    assert (operation, value) == (Operation.RECORDS, told)
+
+
+def test_what_waits_goes_before_what_is_told_past_the_outbox() -> None:
+    source = Source()
+    source.store.put(b"k", b"v")
+    source.drain()
+    assert not source.feed.takes_runs
+
+
+@pytest.mark.parametrize(
+    ("answer", "value", "extension", "stream", "waits"),
+    [
+        (DONE, b"v", Extension(7), None, 1),
+        (DONE, PROMPT, Extension(7), None, 0),
+        (DONE, b"v", None, None, 0),
+        (DONE, b"v", Extension(7), object(), 0),
+        (RETRY_LATER, b"v", Extension(7), None, 0),
+    ],
+    ids=["plain", "prompt", "base peer", "stream", "not done"],
+)
+def test_an_answer_waits_for_others_where_it_is_good_news_that_nobody_asked_for(
+    answer: ReplicateResponse, value: bytes, extension: Extension | None, stream: object, waits: int
+) -> None:
+    def apply(*_: Any, **__: Any) -> ReplicateResponse:
+        return answer
+
+    applier: Any = SimpleNamespace(apply=apply, keyspace=None)
+    link = SimpleNamespace(outgoing=SimpleNamespace(patient=0), member=True)
+    context: Any = SimpleNamespace(extension=extension, stream=stream, link=link, now_ms=0)
+    assert ReplicateHandler(applier).handle(context, ReplicateData(Operation.RECORDS, 0, "default", b"", value)) is answer
+    assert link.outgoing.patient == waits

@@ -1,0 +1,85 @@
+"""Several requests are answered at once, where both sides know how."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.limits import JOINT_ANSWERS_COUNT
+from hypercache.replication.stream.batched_acks import take_answers
+from hypercache.wire import Capability
+from hypercache.wire.messages import RecordsTaken, ReplicateResponse
+from tests.replication.test_ring import Cluster
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network, Node
+
+
+@pytest.fixture
+def pair(net: Network) -> Cluster:
+    cluster = Cluster(net, 2, 2)
+    cluster.quiet()
+    return cluster
+
+
+def answers(node: Node) -> int:
+    return node.metrics.meter(ReplicateResponse.TYPE).sent + node.metrics.meter(RecordsTaken.TYPE).sent
+
+
+def tell(node: Node, count: int) -> None:
+    """Write so often, and tell of each write by itself."""
+    for number in range(count):
+        node.store().put(b"%d" % number, b"v")
+        node.replication.changes.drain()
+
+
+def test_what_comes_within_some_milliseconds_is_answered_once(pair: Cluster) -> None:
+    writer, reader = pair.nodes
+    before = answers(reader)
+    tell(writer, 20)
+    feed = writer.replicator.feeds[reader.identity.node_id]
+    assert feed.unanswered == 20
+    # Its answer waits, yet not for long, for there may be none behind.
+    pair.net.until(lambda: feed.is_in_sync)
+    assert answers(reader) - before == 1
+    assert len(pair.held(reader)) == 20
+
+
+def test_a_peer_that_does_not_know_joint_answers_gets_one_for_each(pair: Cluster) -> None:
+    writer, reader = pair.nodes
+    for link in reader.membership.links():
+        link.capabilities &= ~Capability.JOINT_ANSWERS
+    before = answers(reader)
+    tell(writer, 20)
+    pair.quiet()
+    assert answers(reader) - before == 20
+
+
+def test_who_waits_for_answers_has_them_at_once(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.replication.stream.batched_acks.JOINT_ANSWERS_SECONDS", 60.0)
+    writer, reader = pair.nodes
+    before = answers(reader)
+    tell(writer, 3)
+    done: list[Any] = []
+    writer.replicator.flush().addCallback(done.append)
+    pair.net.until(lambda: done, 1.0)
+    # That to the prompt comes with it.
+    assert answers(reader) - before == 2
+
+
+def test_an_answer_is_for_so_many_at_most(pair: Cluster) -> None:
+    writer, reader = pair.nodes
+    before = answers(reader)
+    tell(writer, 3 * JOINT_ANSWERS_COUNT)
+    pair.quiet()
+    assert answers(reader) - before == 3
+
+
+def test_numbers_that_are_cut_short_are_left_out(pair: Cluster) -> None:
+    writer, reader = pair.nodes
+    link = writer.replicator.link_to(reader.identity.node_id)
+    heard: list[Any] = []
+    link.exchanges.expect(7, ReplicateResponse.TYPE, lambda number, answer: heard.append((number, answer)), 9.0)
+    take_answers(link, RecordsTaken(bytes([0, 0, 0, 7, 0, 0])))
+    assert heard == [(7, ReplicateResponse(0, 0))]

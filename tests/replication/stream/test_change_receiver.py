@@ -1,0 +1,163 @@
+"""Records that compiled code takes off a link to a member: who tells of them, and who reads them, sees no difference."""
+
+from __future__ import annotations
+
+import random
+import struct
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.changes.apply import Applier
+from hypercache.changes.record_batches import PROMPT
+from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
+from hypercache.changes.stamps import make_stamp
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import JOINT_ANSWERS_SECONDS
+from hypercache.net.peers import fast_path
+from hypercache.net.peers.handlers import ToldHandler
+from hypercache.replication.stream.batched_acks import JointAnswers, take_answers
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.store import Keyspace
+from hypercache.wire import Capability, Extension, Operation, Status
+from hypercache.wire.extension import encode_extended
+from hypercache.wire.messages import RecordsTaken, ReplicateData, ReplicateResponse, SlotRecords
+from tests.net.peers.stubs import extend, linked, peer_factory
+
+TOGETHER = "taken with others"
+NOW_MS = 1_800_000_000_000
+
+
+@pytest.fixture(params=["python", "compiled"])
+def replica(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Replica:
+    """A member whose frames are taken by one of both."""
+    if request.param == "compiled" and not COMPILED:
+        pytest.skip(REASON)
+    monkeypatch.setattr(fast_path, "COMPILED", request.param == "compiled")
+    return Replica()
+
+
+class Replica:
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.keyspace = Keyspace(origin=1, rng=random.Random(1))
+        self.keyspace.advance(NOW_MS)
+        self.store: Any = self.keyspace.by_name("default")
+        handler: Any = ReplicateHandler(Applier(self.keyspace), None, JointAnswers(self.clock))
+        self.factory = peer_factory(handler, ToldHandler(RecordsTaken, take_answers), clock=self.clock)
+        self.factory.wall = lambda: NOW_MS / 1000
+        self.looks = 0
+        self.factory.after_read = self.look
+        self.link, self.wire = linked(self.factory)
+        extend(self.link)
+        self.link.member = True
+        self.link.capabilities |= Capability.JOINT_ANSWERS
+
+    def look(self) -> None:
+        self.looks += 1
+
+    def read(self, data: bytes) -> dict[int, ReplicateResponse | str]:
+        """Return what is answered, by number."""
+        self.link.dataReceived(data)
+        self.clock.advance(0.001)
+        self.clock.advance(2 * JOINT_ANSWERS_SECONDS)
+        self.clock.advance(0.001)
+        answers: dict[int, ReplicateResponse | str] = {}
+        for event in self.wire.events():
+            if event.message.TYPE == RecordsTaken.TYPE:
+                answers |= dict.fromkeys(struct.unpack(f">{len(event.message.numbers) // 4}I", event.message.numbers), TOGETHER)
+            else:
+                answers[event.extension.exchange] = event.message
+        return answers
+
+
+def run(number: int, *records: Any, store: str = "default") -> bytes:
+    told = SlotRecords(store, records).encode_payload() if records else PROMPT
+    return encode_extended(ReplicateData(int(Operation.RECORDS), 0, store, b"", told), Extension(number))
+
+
+def record(key: bytes, at: int, value: bytes = b"v") -> Any:
+    return entry(RECORD, key, make_stamp(NOW_MS, 2, at), 0, value)
+
+
+def test_what_is_told_of_is_held_and_answered_together(replica: Replica) -> None:
+    gone = entry(TOMBSTONE, b"a", make_stamp(NOW_MS, 2, 5))
+    answers = replica.read(
+        run(7, record(b"a", 1), record(b"b", 2)) + run(9, gone, record(b"c", 6)) + run(11, record(b"b", 1, b"old"))
+    )
+    assert {key: replica.store.get(key) for key in (b"a", b"b", b"c")} == {b"a": None, b"b": b"v", b"c": b"v"}
+    assert replica.store.tombstone(b"a") == make_stamp(NOW_MS, 2, 5)
+    assert answers == dict.fromkeys((7, 9, 11), TOGETHER)
+    assert replica.factory.metrics.meter(ReplicateData.TYPE).received == 3
+
+
+def test_what_is_rare_is_taken_like_all_else(replica: Replica) -> None:
+    evicted = entry(EVICTED, b"a", make_stamp(NOW_MS, 2, 5))
+    ahead = entry(RECORD, b"ahead", make_stamp(NOW_MS + 3_600_000, 2), 0, b"v")
+    answers = replica.read(
+        run(1, record(b"a", 1), evicted, record(b"b", 2))
+        + run(2, record(b"c", 3), ahead)
+        + run(3, record(b"d", 4), store="db1")
+        + encode_extended(ReplicateData(int(Operation.SET), 0, "", b"single", b"v"), Extension(4, stamp=make_stamp(NOW_MS, 2, 7)))
+        + run(5)
+    )
+    assert replica.store.is_evicted(b"a")
+    assert {key: replica.store.get(key) for key in (b"b", b"c", b"ahead", b"single")} == {
+        b"b": b"v",
+        b"c": b"v",
+        b"ahead": None,
+        b"single": b"v",
+    }
+    other: Any = replica.keyspace.by_name("db1")
+    assert other.get(b"d") == b"v"
+    assert [answers[number] for number in (1, 3)] == [TOGETHER, TOGETHER]
+    assert {number: answers[number].status for number in (2, 4, 5)} == {2: Status.RETRY_LATER, 4: Status.SUCCESS, 5: Status.SUCCESS}
+
+
+def test_who_does_not_know_joint_answers_gets_one_for_each(replica: Replica) -> None:
+    replica.link.capabilities &= ~Capability.JOINT_ANSWERS
+    answers = replica.read(run(1, record(b"a", 1)) + run(2, record(b"b", 2)))
+    assert answers == {1: ReplicateResponse(0, 0), 2: ReplicateResponse(0, 0)}
+    assert replica.store.get(b"b") == b"v"
+
+
+def test_who_wants_to_hear_of_what_came_is_told(replica: Replica) -> None:
+    replica.keyspace.start_journals(lambda store: None, received=True)
+    replica.read(run(1, record(b"a", 1)))
+    assert replica.store.received == {b"a": 0}
+    assert replica.looks
+
+
+def test_what_is_cut_short_is_refused(replica: Replica) -> None:
+    told = SlotRecords("default", (record(b"a", 1), record(b"b", 2))).encode_payload()
+    message = ReplicateData(int(Operation.RECORDS), 0, "default", b"", told[:-1])
+    answers = replica.read(encode_extended(message, Extension(1)))
+    assert answers[1].status == Status.ERROR
+    assert replica.store.get(b"a") is None
+
+
+def test_an_answer_reaches_who_asked(replica: Replica) -> None:
+    heard: list[Any] = []
+    for number in (5, 6, 9):
+        replica.link.exchanges.expect(number, ReplicateResponse.TYPE, lambda number, answer: heard.append((number, answer)), 9.0)
+    good, bad = ReplicateResponse(0, 0), ReplicateResponse(Status.RETRY_LATER, 6)
+    taken = RecordsTaken(struct.pack(">3I", 5, 9, 11))
+    replica.read(encode_extended(taken, Extension()) + encode_extended(bad, Extension(6, True)))
+    assert heard == [(5, good), (9, good), (6, bad)]
+
+
+@pytest.mark.parametrize("change", ["aside", "arbiter", "bound", "node's bound", "replaced"])
+def test_a_store_takes_records_on_the_terms_of_their_moment(replica: Replica, change: str) -> None:
+    assert replica.read(run(1, record(b"a", 1))) == {1: TOGETHER}
+    if change == "aside":
+        replica.keyspace.aside["default"] = replica.store
+    elif change == "arbiter":
+        replica.store.arbiter = object()
+    elif change == "replaced":
+        del replica.keyspace.stores["default"]
+    else:
+        (replica.store if change == "bound" else replica.keyspace).maxmemory = 1
+    answer: Any = replica.read(run(2, record(b"b", 2)))[2]
+    assert answer == TOGETHER if change == "replaced" else answer.status == Status.RETRY_LATER
+    assert replica.store.peek(b"b") is None

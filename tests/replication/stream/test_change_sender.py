@@ -1,0 +1,203 @@
+"""Changes that compiled code takes from a journal and tells: members get what they get from a feed, and nobody else misses any."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.changes.dispatcher import Sink
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.wire.extension import Trace
+from hypercache.wire.messages import ReplicateData
+from tests.replication.test_ring import KEYS, Cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from tests.cluster.network import Network
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+
+class Steady(Cluster):
+    """Nodes that have told each other all there is; what the first one writes from now on pokes nobody, as at its door."""
+
+    def __init__(self, net: Network, count: int = 3, replicas: int = 3, **options: Any) -> None:
+        super().__init__(net, count, replicas, **options)
+        self.writer, self.reader = self.nodes[:2]
+        self.store: Any = self.writer.store()
+        self.keys = [key for key in KEYS if self.primary(key) is self.writer]
+        self.store.put(self.keys[0], b"first")
+        self.quiet()
+        self.feed = self.writer.replicator.feeds[self.reader.identity.node_id]
+
+    def tell(self, value: bytes = b"v") -> bool:
+        """Write a value under all keys, and return whether compiled code has told of all that."""
+        for key in self.keys:
+            self.store.put(key, value)
+        return self.told()
+
+    def told(self) -> bool:
+        table = self.store.table
+        table.teller.tell(table)
+        return not table.teller.has_left(table)
+
+    def sent(self) -> int:
+        return self.writer.metrics.meter(ReplicateData.TYPE).sent
+
+    def assert_alike(self) -> None:
+        """Have Python see to what is left; each node must then hold the records of its slots, stamps included, and no others."""
+        self.writer.replicator.poke()
+        self.quiet()
+        for node in self.nodes:
+            held = [node.store().record(key) for key in self.keys]
+            assert held == [self.store.record(key) if node in self.holders(key) else None for key in self.keys]
+
+
+@pytest.mark.parametrize(("count", "replicas"), [(3, 3), (3, 2), (5, 3)])
+def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, count: int, replicas: int) -> None:
+    cluster = Steady(net, count, replicas)
+    before = cluster.sent()
+    cluster.store.put(cluster.keys.pop(), b"for a while", cluster.writer.now_ms() + 60_000)
+    assert cluster.tell()
+    assert cluster.sent() - before == count - 1
+    cluster.store.delete(cluster.keys[1])
+    assert cluster.told()
+    assert not cluster.store.dirty
+    cluster.assert_alike()
+    assert (cluster.feed.window, cluster.feed.unanswered_bytes) == ({}, 0)
+    assert cluster.writer.metrics.meter(ReplicateData.TYPE).round_trips.count == cluster.sent()
+
+
+def test_what_a_command_has_changed_in_another_store_is_left_to_python_at_once(net: Network) -> None:
+    cluster = Steady(net)
+    other: Any = cluster.writer.keyspace.by_index(1)
+    other.put(cluster.keys[0], b"moved")
+    assert not cluster.tell()
+    assert not cluster.store.dirty
+
+
+def test_much_travels_in_several_messages(net: Network) -> None:
+    cluster = Steady(net)
+    before = cluster.sent()
+    assert cluster.tell(bytes(4000))
+    assert cluster.sent() - before >= 2 * (len(cluster.keys) * 4000 // REPLICATION_RUN_BYTES) > 2
+    cluster.assert_alike()
+
+
+def test_long_values_and_changes_of_deadline_are_left_to_the_feed(net: Network) -> None:
+    cluster = Steady(net)
+    lasting, long, short = cluster.keys[:3]
+    cluster.store.set_deadline(lasting, cluster.writer.now_ms() + 60_000)
+    cluster.store.put(long, bytes(AMENDED_VALUE_MIN_BYTES))
+    cluster.store.put(short, b"v")
+    follows = cluster.store.dirty[lasting]
+    assert not cluster.told()
+    assert cluster.store.dirty == {lasting: follows, long: 0}
+    cluster.assert_alike()
+
+
+@pytest.mark.parametrize("options", [{}, {"replication": {"window_bytes": 20_000}}], ids=["count", "bytes"])
+def test_the_last_room_of_a_window_is_left_to_the_feed_which_asks_for_answers(net: Network, options: dict[str, Any]) -> None:
+    cluster = Steady(net, **options)
+    tellings = next(number for number in range(1000) if not cluster.tell(b"%d" % number))
+    assert 0 < tellings == cluster.feed.unanswered < cluster.feed.window_count
+    assert cluster.feed.unanswered_bytes < cluster.feed.window_bytes
+    assert set(cluster.store.dirty) == set(cluster.keys)
+    cluster.assert_alike()
+
+
+def test_what_was_under_way_over_a_link_that_breaks_is_told_again(net: Network) -> None:
+    cluster = Steady(net)
+    assert cluster.tell()
+    cluster.away(cluster.reader)
+    assert cluster.feed.waiting == len(cluster.keys)
+    assert not cluster.tell(b"meanwhile")
+    cluster.writer.replicator.poke()
+    cluster.back()
+    cluster.assert_alike()
+
+
+def test_who_waits_for_all_to_be_in_sync_hears_of_the_last_answer(net: Network) -> None:
+    cluster = Steady(net)
+    assert cluster.tell()
+    done: list[Any] = []
+    cluster.writer.replicator.flush().addCallback(done.append)
+    assert not cluster.tell(b"behind")
+    net.until(lambda: done, 1.0)
+
+
+class Listening(Sink):
+    def __init__(self, *, minding: bool) -> None:
+        self.minding = minding
+        self.keys: list[bytes] = []
+
+    def minds(self, store: Any) -> bool:
+        return self.minding
+
+    def changed(self, store: Any, whole: Any, deadlines: Any) -> None:
+        self.keys += whole
+
+
+@pytest.mark.parametrize("minding", [True, False])
+def test_another_sink_hears_of_all_that_it_minds(net: Network, minding: bool) -> None:
+    cluster, sink = Steady(net), Listening(minding=minding)
+    assert cluster.tell()
+    cluster.writer.replication.changes.add(sink, received=False)
+    assert cluster.tell(b"later") != minding
+    cluster.assert_alike()
+    assert sink.keys == (cluster.keys if minding else [])
+
+
+def halfway(cluster: Steady) -> None:
+    cluster.writer.replication.changes.halfway = lambda: True
+
+
+def traced(cluster: Steady) -> None:
+    cluster.writer.replicator.traced.add("default", cluster.keys[0], Trace(b"r" * 16, b"p" * 16, 1, ()))
+
+
+def flushed(cluster: Steady) -> None:
+    cluster.store.flush()
+
+
+def unread(cluster: Steady) -> None:
+    for link in cluster.writer.membership.links():
+        link.outgoing.pauseProducing()
+
+
+@pytest.mark.parametrize("happen", [halfway, traced, flushed, unread])
+def test_nothing_is_told_where_more_is_to_be_done(net: Network, happen: Callable[[Steady], None]) -> None:
+    cluster = Steady(net)
+    assert cluster.tell()
+    before = cluster.sent()
+    happen(cluster)
+    assert not cluster.tell(b"later")
+    assert (cluster.sent(), set(cluster.store.dirty)) == (before, set(cluster.keys))
+
+
+def test_changes_go_by_the_ring_and_the_copies_of_their_moment(net: Network) -> None:
+    cluster = Steady(net)
+    assert cluster.tell()
+    before = cluster.sent()
+    cluster.store.replicas = 1
+    assert cluster.tell(b"for nobody")
+    assert cluster.sent() == before
+    cluster.store.replicas = 0
+    assert cluster.tell()
+    cluster.ring.become(cluster.nodes[:2])
+    assert not cluster.tell(b"by another ring")
+
+
+def test_the_pause_of_a_member_that_has_put_something_off_begins_anew_once_it_takes_all(net: Network) -> None:
+    cluster = Steady(net)
+    cluster.reader.keyspace.aside["default"] = cluster.reader.store()
+    assert cluster.tell()
+    net.until(lambda: cluster.feed.backs_off)
+    del cluster.reader.keyspace.aside["default"]
+    net.until(lambda: cluster.feed.unanswered and cluster.feed.is_idle)
+    assert cluster.tell(b"later")
+    cluster.quiet()
+    assert not cluster.feed.backs_off

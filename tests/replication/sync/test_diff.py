@@ -1,0 +1,154 @@
+"""Two holders of slots tell what they hold, and send what the other lacks."""
+
+from __future__ import annotations
+
+import random
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
+from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.sync.diff import compare, keys_of, known_records, summary, wanted_records
+from hypercache.replication.sync.rate_limit import Pace
+from hypercache.slots import slot_of
+from hypercache.store import Keyspace, Store
+from hypercache.wire.messages import KnownRecord, SlotPull
+
+NOW_MS = 1_800_000_000_000
+KEYS = [b"{tag}%d" % number for number in range(6)]
+SLOT = slot_of(KEYS[0])
+
+
+def make(origin: int) -> Store:
+    keyspace = Keyspace(origin=origin, rng=random.Random(origin))
+    keyspace.advance(NOW_MS)
+    keyspace.start_journals(lambda store: None)
+    store = keyspace.by_name("default")
+    assert store is not None
+    return store
+
+
+def known(stamps: dict[int, int]) -> list[KnownRecord]:
+    return [KnownRecord(key_hash, stamp >> 64, stamp & (1 << 64) - 1) for key_hash, stamp in stamps.items()]
+
+
+STAMPS = st.dictionaries(st.integers(0, 5), st.integers(1, 3).map(lambda n: n << 64 | 7))
+
+
+@given(STAMPS, STAMPS, st.sampled_from([0, 1 << 64 | 7, 2 << 64 | 7]))
+def test_what_one_lacks_or_has_older_is_sent_and_nothing_else_and_nothing_under_the_floor(
+    held: dict[int, int], told: dict[int, int], floor: int
+) -> None:
+    owed, wanted = compare(held.items(), known(told), floor)
+    assert owed == {key for key, stamp in held.items() if stamp > floor and stamp > told.get(key, 0)}
+    assert set(wanted) == {key for key, stamp in told.items() if stamp > floor and stamp > held.get(key, 0)}
+    assert len(wanted) == len(set(wanted))
+
+
+def level(one: Store, other: Store) -> int:
+    """Bring two stores in sync in a slot; return how many records were sent."""
+    pull = SlotPull("default", (), known_records(one, [SLOT]))
+    owed, wanted = compare(summary(other, [SLOT]), pull.records, other.floor)
+    moves = [(other, one, keys_of(other, [SLOT], owed)), (one, other, keys_of(one, [SLOT], set(wanted)))]
+    for source, target, keys in moves:
+        for key in keys:
+            record = source.record(key)
+            if record is not None:
+                target.apply_put(key, record.value, record.deadline, record.stamp)
+            else:
+                target.apply_delete(key, source.tombstone(key))
+    return sum(len(keys) for *_, keys in moves)
+
+
+WRITES = st.lists(
+    st.tuples(st.integers(0, 1), st.sampled_from(KEYS), st.sampled_from(["put", "delete", "expire", "flush"])), max_size=20
+)
+
+
+@settings(deadline=None)
+@given(WRITES)
+def test_two_stores_hold_the_same_after_one_exchange_whatever_was_written_where(writes: list[tuple[int, bytes, str]]) -> None:
+    stores = [make(5), make(9)]
+    for number, (which, key, what) in enumerate(writes):
+        store = stores[which]
+        store.advance(NOW_MS + number)
+        if what == "put":
+            store.put(key, b"%d" % number)
+        elif what == "delete":
+            store.delete(key)
+        elif what == "expire":
+            store.set_deadline(key, NOW_MS + 10_000)
+        else:
+            store.flush()
+    for store in stores:
+        store.apply_flush(max(each.floor for each in stores))
+        store.advance(NOW_MS + 100)
+    level(*stores)
+    one, other = (
+        {key: (record.value, record.deadline, record.stamp) for key in KEYS if (record := store.record(key)) is not None}
+        for store in stores
+    )
+    assert one == other
+    assert stores[0].slot_digest(SLOT) == stores[1].slot_digest(SLOT)
+    assert level(*stores) == 0
+
+
+def test_a_deleted_key_is_deleted_at_the_other_and_does_not_come_back() -> None:
+    one, other = make(5), make(9)
+    one.put(b"{tag}0", b"v")
+    level(one, other)
+    one.delete(b"{tag}0")
+    assert level(other, one) == 1
+    assert other.peek(b"{tag}0") is None
+    assert one.peek(b"{tag}0") is None
+
+
+def test_who_lacks_more_than_an_answer_names_wants_all() -> None:
+    assert wanted_records(list(range(3)))[0] is False
+    assert [each.key_hash for each in wanted_records(list(range(3)))[1]] == [0, 1, 2]
+    assert wanted_records(list(range(ANTI_ENTROPY_WANTED_MAX_COUNT + 1))) == (True, ())
+
+
+def test_all_keys_of_slots_are_found_where_no_hashes_are_given() -> None:
+    store = make(5)
+    for key in (b"a", b"b", b"c"):
+        store.put(key, b"v")
+    store.delete(b"b")
+    assert set(keys_of(store, [slot_of(b"a"), slot_of(b"b")], None)) == {b"a", b"b"}
+    assert keys_of(store, [slot_of(b"a")], set()) == []
+
+
+def test_a_promise_ends_once_when_all_is_answered() -> None:
+    ended: list[tuple[int, bool]] = []
+    owed = Owed("default", [b"a", b"b"], lambda taken, complete: ended.append((taken, complete)))
+    for _ in range(2):
+        owed.keys.popleft()
+        owed.sent(100)
+    owed.answered(taken=True)
+    assert not ended
+    owed.answered(taken=True)
+    owed.give_up()
+    assert ended == [(2, True)]
+    assert owed.sent_bytes == 200
+
+
+def test_a_pace_holds_back_what_exceeds_it_and_makes_good_for_no_rest() -> None:
+    pace = Pace(1000, 0.0)
+    assert pace.wait(0.0) == 0
+    pace.spend(2000)
+    wait = pace.wait(0.0)
+    assert 1.5 < wait < 2.0
+    assert pace.wait(wait - 0.1) > 0
+    assert pace.wait(wait + 0.01) == 0
+    # An hour of rest is worth a quarter of a second.
+    assert pace.wait(3600.0) == 0
+    pace.spend(500)
+    assert pace.wait(3600.0) > 0.2
+    assert pace.spent_bytes == 2500
+
+
+def test_a_pace_of_nothing_is_none() -> None:
+    pace = Pace(0, 0.0)
+    pace.spend(1 << 40)
+    assert pace.wait(0.0) == 0

@@ -1,0 +1,138 @@
+"""Anti-entropy works in slices: however much is to be moved, a turn of the reactor does little of it."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
+from hypercache.replication.sync.rate_limit import Pace
+from hypercache.replication.sync.scheduler import Slices
+from hypercache.store import Store
+from tests.cluster.network import GivenRing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from tests.cluster.network import Network
+
+KEYS = 20_000
+
+
+class Loop(Clock):
+    """A clock on which work takes time, and others may keep the loop."""
+
+    def pieces(self, slices: Slices, count: int, records: int, seconds: float = 0.0, *, urgent: bool = False) -> list[float]:
+        """Add pieces of work; return when each was done."""
+        done: list[float] = []
+
+        def work() -> int:
+            done.append(self.rightNow)
+            self.rightNow += seconds
+            return records
+
+        for _ in range(count):
+            slices.add(work, urgent=urgent)
+        return done
+
+    def until(self, condition: Callable[[], object]) -> None:
+        for _ in range(100_000):
+            if condition():
+                return
+            self.advance(0.0001)
+        raise AssertionError("it never came true")
+
+
+@pytest.fixture
+def loop() -> Loop:
+    return Loop()
+
+
+def test_a_slice_ends_after_so_many_records(loop: Loop) -> None:
+    slices = Slices(loop, Pace(0, 0.0))
+    done = loop.pieces(slices, 100, ANTI_ENTROPY_SLICE_COUNT // 4)
+    loop.until(lambda: len(done) == 100)
+    assert max(map(done.count, done)) == 4
+
+
+def test_the_next_slice_waits_as_long_as_the_last_one_took(loop: Loop) -> None:
+    slices = Slices(loop, Pace(0, 0.0))
+    done = loop.pieces(slices, 10, ANTI_ENTROPY_SLICE_COUNT, 0.01)
+    loop.until(lambda: len(done) == 10)
+    assert all(after - before >= 0.02 for before, after in pairwise(done))
+
+
+def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
+    slices = Slices(loop, Pace(0, 0.0))
+    done = loop.pieces(slices, 3, ANTI_ENTROPY_SLICE_COUNT)
+    loop.until(lambda: len(done) == 1)
+    # Something else runs when the second is due, and takes 8 ms.
+    loop.advance(0.008)
+    late = loop.seconds()
+    assert len(done) == 2
+    loop.until(lambda: len(done) == 3)
+    assert done[2] - late >= 0.008 - 2 * ANTI_ENTROPY_REST_MIN_SECONDS
+    assert done[2] - late <= ANTI_ENTROPY_REST_MAX_SECONDS
+
+
+def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
+    pace = Pace(1000, 0.0)
+    slices = Slices(loop, pace)
+    pace.spend(10_000)
+    patient = loop.pieces(slices, 1, 1)
+    urgent = loop.pieces(slices, 5, ANTI_ENTROPY_SLICE_COUNT, urgent=True)
+    loop.until(lambda: len(urgent) == 5)
+    assert loop.seconds() < 0.01
+    loop.until(lambda: patient)
+    assert patient[0] == pytest.approx(9.75, abs=0.01)
+
+
+def test_a_piece_that_fails_stops_no_other(loop: Loop) -> None:
+    slices = Slices(loop, Pace(0, 0.0))
+    slices.add(lambda: 1 // 0)
+    done = loop.pieces(slices, 1, 1)
+    with pytest.raises(ZeroDivisionError):
+        loop.advance(0)
+    loop.until(lambda: done)
+
+
+def test_no_turn_of_a_node_handles_many_records_while_slots_move(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    ring = GivenRing(1)
+    old = net.node(1, ring=ring)
+    new = net.node(2, join=(old,), ring=ring)
+    net.until(lambda: old.linked() and new.linked())
+    ring.become([old], live=[old, new])
+    for number in range(KEYS):
+        old.store().put(b"%d" % number, b"v")
+    net.until(old.is_in_sync)
+    handled, turns = 0, [0]
+
+    def counted(name: str) -> None:
+        real = getattr(Store, name)
+
+        def method(*args: Any, **options: Any) -> Any:
+            nonlocal handled
+            handled += 1
+            return real(*args, **options)
+
+        monkeypatch.setattr(Store, name, method)
+
+    def turn(function: Callable[..., Any], args: Any, options: Any) -> None:
+        before = handled
+        function(*args, **options)
+        turns.append(handled - before)
+
+    # What is sent is read by `record`, what comes is written by `apply_put`.
+    counted("record")
+    counted("apply_put")
+    call_later = net.clock.callLater
+    monkeypatch.setattr(
+        net.clock, "callLater", lambda delay, function, *args, **options: call_later(delay, turn, function, args, options)
+    )
+    ring.become([old], live=[old, new], pending=[new])
+    net.until(lambda: new.store().count == KEYS, 60)
+    assert sum(turns) >= 2 * KEYS
+    assert max(turns) <= ANTI_ENTROPY_SLICE_COUNT * 2

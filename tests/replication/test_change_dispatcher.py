@@ -1,0 +1,165 @@
+"""Who wants to know hears at the end of a turn what has changed in the stores."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.task import Clock
+
+from hypercache.changes.dispatcher import Changes, Sink
+from hypercache.store import Keyspace
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from hypercache.changes.outbox import Change
+    from hypercache.store import Store
+
+NOW_MS = 1_800_000_000_000
+
+
+class Recorder(Sink):
+    def __init__(self) -> None:
+        self.heard: list[tuple[Any, ...]] = []
+
+    def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
+        self.heard.append(("changed", store.name, sorted(whole), sorted(deadlines)))
+
+    def received(self, store: Store, keys: Collection[bytes]) -> None:
+        self.heard.append(("received", store.name, sorted(keys)))
+
+    def flushing(self, store: Store) -> None:
+        self.heard.append(("flushing", store.name, sorted(store.keys())))
+
+    def flushed(self, store: Store, floor: int) -> None:
+        self.heard.append(("flushed", store.name, floor))
+
+    def turned(self) -> None:
+        self.heard.append(("turned",))
+
+
+class Noted:
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.keyspace = Keyspace(origin=5, rng=random.Random(5))
+        self.keyspace.advance(NOW_MS)
+        self.changes = Changes(self.keyspace, self.clock)
+        self.sink = Recorder()
+
+    def store(self, name: str = "default") -> Store:
+        store = self.keyspace.by_name(name, create=True)
+        assert store is not None
+        return store
+
+    def turn(self) -> list[tuple[Any, ...]]:
+        self.changes.poke()
+        self.clock.advance(0)
+        heard, self.sink.heard = self.sink.heard, []
+        return heard
+
+
+def test_nothing_is_noted_before_somebody_wants_to_know() -> None:
+    noted = Noted()
+    noted.store().put(b"before", b"v")
+    assert noted.store().dirty is None
+    assert noted.turn() == []
+    noted.changes.add(noted.sink)
+    noted.store().put(b"k", b"v")
+    assert noted.turn() == [("changed", "default", [b"k"], []), ("turned",)]
+
+
+def test_a_turn_is_told_once_and_keys_of_one_store_together() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink)
+    noted.store().put(b"a", b"v")
+    noted.turn()
+    noted.store().put(b"b", b"v")
+    noted.store().set_deadline(b"a", NOW_MS + 1000)
+    noted.store().delete(b"never there")
+    noted.store("db3").put(b"c", b"v")
+    for _ in range(3):
+        noted.changes.poke()
+    assert noted.turn() == [("changed", "default", [b"b"], [b"a"]), ("changed", "db3", [b"c"], []), ("turned",)]
+    assert noted.turn() == [("turned",)]
+
+
+def test_a_look_that_finds_nothing_new_makes_no_turn() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink)
+
+    def looked() -> list[tuple[Any, ...]]:
+        noted.changes.look()
+        noted.clock.advance(0)
+        heard, noted.sink.heard = noted.sink.heard, []
+        return heard
+
+    assert looked() == []
+    noted.store().put(b"a", b"v")
+    assert looked() == [("changed", "default", [b"a"], []), ("turned",)]
+    noted.store().apply_put(b"b", b"v", 0, noted.store().next_stamp())
+    assert looked() == [("received", "default", [b"b"]), ("turned",)]
+    noted.store().apply_flush(noted.store().next_stamp())
+    assert looked() == [("flushed", "default", noted.store().floor), ("turned",)]
+    # What was told before the end of the turn is acted on at its end.
+    noted.store().put(b"c", b"v")
+    noted.changes.drain()
+    assert looked() == [("changed", "default", [b"c"], []), ("turned",)]
+    assert looked() == []
+    noted.changes.awaited = lambda: True
+    assert looked() == [("turned",)]
+
+
+def test_what_came_from_elsewhere_is_told_to_who_wants_that_alone() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink, received=False)
+    noted.store().apply_put(b"k", b"v", 0, noted.store().next_stamp())
+    assert noted.store().received is None
+    assert noted.turn() == [("turned",)]
+    other = Recorder()
+    noted.changes.add(other)
+    noted.store().apply_put(b"k", b"w", 0, noted.store().next_stamp())
+    noted.store("db3").apply_delete(b"gone", noted.store().next_stamp())
+    assert noted.turn() == [("turned",)]
+    assert other.heard == [("received", "default", [b"k"]), ("received", "db3", [b"gone"]), ("turned",)]
+
+
+def test_a_flush_is_told_between_what_was_changed_before_and_after_it() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink)
+    store = noted.store()
+    store.put(b"before", b"v")
+    store.flush()
+    store.put(b"after", b"v")
+    assert noted.turn() == [
+        ("changed", "default", [b"before"], []),
+        ("flushing", "default", [b"before"]),
+        ("flushed", "default", store.floor),
+        ("changed", "default", [b"after"], []),
+        ("turned",),
+    ]
+
+
+def test_a_flush_that_was_made_elsewhere_is_told_too() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink)
+    floor = noted.store().next_stamp()
+    noted.store().apply_flush(floor)
+    assert noted.turn() == [("flushed", "default", floor), ("turned",)]
+
+
+def test_who_cannot_wait_for_the_end_of_the_turn_has_it_told_now() -> None:
+    noted = Noted()
+    noted.changes.add(noted.sink)
+    noted.store().put(b"k", b"v")
+    noted.changes.drain()
+    assert noted.sink.heard == [("changed", "default", [b"k"], [])]
+
+
+def test_a_new_sink_hears_nothing_of_what_was_changed_before_it_came() -> None:
+    noted = Noted()
+    noted.changes.add(Recorder())
+    noted.store().put(b"before", b"v")
+    noted.changes.add(noted.sink)
+    noted.store().put(b"after", b"v")
+    assert noted.turn() == [("changed", "default", [b"after"], []), ("turned",)]

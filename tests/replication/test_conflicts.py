@@ -1,0 +1,160 @@
+"""Both sides of a cut write: when it heals, stores that keep version vectors have their resolver merge what each side wrote."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.changes.version_vectors import Version
+from hypercache.replication.resolvers import Arbiters
+from hypercache.slots import slot_of
+from hypercache.store.eviction import NO_EVICTION
+from tests.cluster.network import GivenRing
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from tests.cluster.network import Network, Node
+
+KEYS = [b"key:%d" % number for number in range(50)]
+
+
+class Union:
+    """Keeps all that both sides have."""
+
+    name = "union"
+
+    def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
+        parts = {part for each in (earlier, later) for part in (each.value or b"").split(b",") if part}
+        return Version(b",".join(sorted(parts)))
+
+
+class Cluster:
+    """Three nodes that hold everything, and a store that keeps vectors."""
+
+    def __init__(self, net: Network, lacking: Collection[int] = (), **options: int) -> None:
+        self.net = net
+        self.ring = GivenRing(3)
+        first = net.node(1, ring=self.ring, **options)
+        self.nodes = [first, *(net.node(number, join=(first,), ring=self.ring, **options) for number in (2, 3))]
+        net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
+        self.ring.become(self.nodes)
+        for node in self.nodes:
+            arbiters = Arbiters({} if node.number in lacking else {"union": Union()}, node.clock)
+            node.keyspace.define("shared", maxmemory=0, policy=NO_EVICTION, ttl_ms=0, arbiter=arbiters.of("shared", "union"))
+        net.run(0.3)
+
+    def add(self, nodes: list[Node], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
+        """Have each key changed by its primary among some nodes, as by a client that reads before it writes."""
+        for key in keys:
+            primary = nodes[0].replicator.ring.view.primary(slot_of(key))
+            (node,) = (each for each in nodes if each.identity.node_id == primary)
+            store = node.store("shared")
+            held = store.get(key)
+            store.put(key, b",".join([held, word]) if held else word)
+
+    def part(self) -> tuple[list[Node], list[Node]]:
+        """Cut the last node off; each side suspects the other, and serves all keys by itself (`on_partition = "serve"`)."""
+        majority, rest = self.nodes[:2], self.nodes[2:]
+        for one in majority:
+            for other in rest:
+                self.net.cut(one, other)
+                self.net.reset(one, other)
+        for side in (majority, rest):
+            self.ring.become(self.nodes, live=side, only=side)
+        return majority, rest
+
+    def heal(self) -> None:
+        self.net.heal()
+        self.net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
+        self.ring.become(self.nodes)
+        self.net.until(lambda: all(node.is_in_sync() for node in self.nodes))
+
+    def values(self) -> list[dict[bytes, bytes]]:
+        return [{key: value for key, (value, _) in node.contents("shared").items()} for node in self.nodes]
+
+
+@pytest.mark.parametrize("lacking", [(), (3,)])
+def test_what_both_sides_of_a_cut_wrote_is_merged_when_it_heals(net: Network, lacking: tuple[int, ...]) -> None:
+    cluster = Cluster(net, lacking)
+    cluster.add(cluster.nodes, b"0")
+    net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
+    majority, rest = cluster.part()
+    for number in range(3):
+        cluster.add(majority, b"1.%d" % number)
+        cluster.add(rest, b"2.%d" % number)
+        net.run(0.1)
+    cluster.heal()
+    assert cluster.values() == [dict.fromkeys(KEYS, b"0,1.0,1.1,1.2,2.0,2.1,2.2")] * 3
+    stores = [node.store("shared") for node in cluster.nodes]
+    assert sum(store.arbiter.conflicts for store in stores if not store.arbiter.lacks_resolver) >= len(KEYS)
+    for slot in stores[0].slots_in_use():
+        assert len({store.slot_digest(slot) for store in stores}) == 1, "nothing is left for the comparison in the background"
+
+
+def test_values_that_exceed_a_frame_are_merged_like_others(net: Network) -> None:
+    cluster = Cluster(net, max_frame=2048)
+    majority, rest = cluster.part()
+    long = {word: word * 5000 for word in (b"1", b"2", b"3")}
+    cluster.add(majority, long[b"1"], KEYS[:2])
+    cluster.add(rest, long[b"2"], KEYS[:2])
+    cluster.heal()
+    cluster.add(cluster.nodes, long[b"3"], KEYS[:2])
+    net.until(lambda: cluster.values() == [dict.fromkeys(KEYS[:2], b",".join(long.values()))] * 3)
+
+
+def test_writes_after_the_cut_are_in_conflict_with_nothing(net: Network) -> None:
+    cluster = Cluster(net)
+    majority, rest = cluster.part()
+    cluster.add(majority, b"1")
+    cluster.add(rest, b"2")
+    cluster.heal()
+    conflicts = [node.store("shared").arbiter.conflicts for node in cluster.nodes]
+    for word in (b"3", b"4"):
+        cluster.add(cluster.nodes, word)
+        net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
+    assert cluster.values() == [dict.fromkeys(KEYS, b"1,2,3,4")] * 3
+    assert [node.store("shared").arbiter.conflicts for node in cluster.nodes] == conflicts
+
+
+def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> None:
+    cluster = Cluster(net)
+    majority, rest = cluster.part()
+    cluster.add(majority, b"1")
+    cluster.add(rest, b"2")
+    for node in cluster.nodes:
+        node.replicator.poke()
+    net.run(0.1)
+    for node in cluster.nodes:
+        for feed in node.replicator.feeds.values():
+            if not feed.is_in_sync:
+                # As when more has changed than the outbox holds.
+                feed.outbox.clear()
+                feed.overflowed = True
+    cluster.heal()
+    net.until(lambda: cluster.values() == [dict.fromkeys(KEYS, b"1,2")] * 3)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_whatever_is_cut_and_written_no_write_is_lost(net: Network, seed: int) -> None:
+    rng = random.Random(seed)
+    cluster = Cluster(net, outbox=rng.choice([8, 1000]), repair=rng.choice([5, 3600]))
+    written: dict[bytes, set[bytes]] = {}
+    for cut in range(rng.randint(2, 4)):
+        sides = cluster.part() if rng.random() < 0.8 else (cluster.nodes,)
+        for number in range(rng.randint(1, 6)):
+            word, keys = b"%d.%d" % (cut, number), rng.sample(KEYS, rng.randint(1, 30))
+            cluster.add(rng.choice(sides), word, keys)
+            for key in keys:
+                written.setdefault(key, set()).add(word)
+            net.run(rng.choice([0, 0.05, 0.3, 1]))
+        # Nobody waits until all is in sync before the next one.
+        net.heal()
+        net.until(lambda: all(len(node.linked()) == 2 for node in cluster.nodes))
+        cluster.ring.become(cluster.nodes)
+    net.until(
+        lambda: all({key: set(value.split(b",")) for key, value in values.items()} == written for values in cluster.values()),
+        60,
+    )

@@ -1,0 +1,77 @@
+"""Values that exceed a frame: they reach every node that holds their slot, whole or not at all."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.slots import SLOTS
+from tests.replication.test_ring import Cluster
+
+if TYPE_CHECKING:
+    from tests.cluster.network import Network
+
+FRAME = 2048
+LONG = bytes(range(256)) * 400
+LONGER = LONG[::-1] * 8
+
+
+@pytest.fixture
+def two(net: Network) -> Cluster:
+    return Cluster(net, 2, 2, max_frame=FRAME)
+
+
+def test_a_value_longer_than_a_frame_reaches_its_replicas(two: Cluster) -> None:
+    two.write([b"k"], LONG)
+    two.net.until(lambda: all(node.store().peek(b"k") == LONG for node in two.nodes))
+    assert not any(feed.oversized for node in two.nodes for feed in node.replicator.feeds.values())
+
+
+def test_what_is_written_meanwhile_does_not_wait_for_a_long_value(two: Cluster) -> None:
+    primary = two.primary(b"k")
+    other = next(node for node in two.nodes if node is not primary)
+    primary.store().put(b"k", LONGER)
+    two.net.run(0.01)
+    primary.store().put(b"short", b"v")
+    two.net.until(lambda: other.store().peek(b"short"))
+    assert other.store().peek(b"k") is None
+    two.net.until(lambda: other.store().peek(b"k") == LONGER)
+
+
+def test_a_long_value_that_was_half_there_when_the_link_broke_comes_whole_over_the_next_one(two: Cluster) -> None:
+    primary = two.primary(b"k")
+    other = next(node for node in two.nodes if node is not primary)
+    primary.store().put(b"k", LONG)
+    two.quiet()
+    primary.store().put(b"k", LONGER)
+    two.net.run(0.03)
+    assert other.peers.parts.held > len(LONGER)
+    two.away(other)
+    assert other.store().peek(b"k") == LONG
+    assert not other.peers.parts.held
+    two.back()
+    two.net.until(lambda: other.store().peek(b"k") == LONGER)
+
+
+def test_a_node_that_starts_empty_gets_long_values_too(two: Cluster) -> None:
+    keys = [b"%d" % number for number in range(8)]
+    two.write(keys, LONG)
+    two.quiet()
+    again = two.restart(two.nodes[1])
+    two.net.until(lambda: all(again.store().peek(key) == LONG for key in keys), 30)
+    two.quiet()
+
+
+def test_levelling_brings_long_values_both_ways(two: Cluster) -> None:
+    one, other = two.nodes
+    two.ring.become([one])
+    one.store().put(b"k", LONG)
+    two.quiet()
+    assert other.store().peek(b"k") is None
+    two.ring.become([other])
+    other.store().put(b"l", LONG)
+    two.quiet()
+    two.ring.become([one, other])
+    one.replication.anti_entropy.sync(other.identity.node_id, range(SLOTS), lambda job, level: None)
+    two.net.until(lambda: all(node.store().peek(key) == LONG for node in two.nodes for key in (b"k", b"l")), 30)

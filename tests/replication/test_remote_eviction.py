@@ -1,0 +1,106 @@
+"""Members whose memory is smaller than that of others: the primaries evict for them (consistency.md, rule 10)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from tests.replication.test_ring import Cluster
+from tests.store.stores import POLICIES, bytes_of_slots
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from tests.cluster.network import Network, Node
+
+VALUE = bytes(1000)
+ROOM = 400_000
+RECORD = 1500
+"""More than one takes."""
+
+
+def keys(first: int, count: int) -> list[bytes]:
+    return [b"key:%d" % number for number in range(first, first + count)]
+
+
+def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[Cluster, Node]:
+    """Return nodes of which the last has little memory, and that one."""
+    cluster = Cluster(net, count, replicas, **options)
+    for node in cluster.nodes:
+        node.keyspace.policy = POLICIES[policy]
+        view = node.replicator.ring.view
+        node.keyspace.own_slots(lambda store, view=view: view.owned_by(replicas))  # type: ignore[misc]
+    # What a store takes for itself, it takes with its first keys.
+    cluster.write([b"first"])
+    small = cluster.nodes[-1]
+    small.store().put(b"own", b"")
+    cluster.quiet()
+    small.keyspace.maxmemory = small.keyspace.used_bytes() + bytes_of_slots() + ROOM
+    return cluster, small
+
+
+def write(cluster: Cluster, written: Iterable[bytes]) -> None:
+    """Write as clients do: who is full makes room first."""
+    for key in written:
+        node = cluster.primary(key)
+        store = node.store()
+        assert node.keyspace.make_room(store)
+        store.put(key, VALUE)
+        cluster.net.clock.advance(0.001)
+
+
+def test_a_smaller_node_holds_no_more_than_it_may_and_the_others_hold_the_same(net: Network) -> None:
+    cluster, small = unequal(net)
+    write(cluster, keys(0, 800))
+    cluster.quiet()
+    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
+    held = cluster.held(small)
+    assert all(cluster.held(node) == held for node in cluster.nodes)
+    assert len(held) > 100
+    # The longest unused go, whosoever they are.
+    assert len(held & set(keys(700, 100))) > 50 > len(held & set(keys(0, 100)))
+
+
+def test_copies_of_other_nodes_records_leave_a_node_its_share(net: Network) -> None:
+    cluster, small = unequal(net)
+    write(cluster, keys(0, 800))
+    own = {key for key in cluster.held(small) if cluster.primary(key) is small}
+    assert len(own) > len(cluster.held(small)) / 8
+    # Nobody but the others writes: none of its own go any more once they are a quarter.
+    write(cluster, (key for key in keys(1000, 1200) if cluster.primary(key) is not small))
+    cluster.quiet()
+    left = {key for key in cluster.held(small) if cluster.primary(key) is small}
+    assert len(left) > len(cluster.held(small)) / 8
+
+
+def test_only_what_a_full_node_holds_is_evicted_for_it(net: Network) -> None:
+    cluster, small = unequal(net, count=4, replicas=2)
+    write(cluster, keys(0, 1500))
+    cluster.quiet()
+    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
+    elsewhere = [key for key in keys(0, 1500) if small not in cluster.holders(key)]
+    for key in elsewhere:
+        assert all(key in node.contents() for node in cluster.holders(key)[:1])
+
+
+def test_a_small_node_that_was_away_for_long_becomes_level_within_its_bound(net: Network) -> None:
+    cluster, small = unequal(net, outbox=50)
+    cluster.away(small)
+    write(cluster, (key for key in keys(0, 800) if cluster.primary(key) is not small))
+    assert len(cluster.held(cluster.nodes[0])) > 400
+    cluster.back()
+    net.until(lambda: all(cluster.held(node) == cluster.held(small) for node in cluster.nodes), 60)
+    cluster.quiet()
+    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
+    assert len(cluster.held(small)) > 100
+
+
+def test_where_nothing_may_be_evicted_a_full_node_lacks_copies_until_it_has_room(net: Network) -> None:
+    cluster, small = unequal(net, "none")
+    others = [key for key in keys(0, 900) if cluster.primary(key) is not small]
+    write(cluster, others)
+    net.run(3)
+    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
+    assert len(cluster.held(small)) < len(others)
+    assert set(others) <= cluster.held(cluster.nodes[0])
+    small.keyspace.maxmemory *= 10
+    net.until(lambda: set(others) <= cluster.held(small), 20)

@@ -1,0 +1,616 @@
+"""Several nodes that share the slots: who is told what, and how those that missed something become in sync."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.slots import SLOTS, slot_of
+from hypercache.wire import ErrorCode, Status
+from hypercache.wire.messages import (
+    DigestRequest,
+    DigestResponse,
+    GenericError,
+    PulledSlot,
+    ReplicateData,
+    SlotDigest,
+    SlotPull,
+    SlotPullResponse,
+)
+from tests.cluster.network import GivenRing, connect_raw
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from hypercache.store import Store
+    from tests.cluster.network import Network, Node
+
+KEYS = [b"key:%d" % number for number in range(200)]
+
+
+@pytest.fixture
+def settling(monkeypatch: pytest.MonkeyPatch) -> float:
+    """Have deletions settle soon; return within how many seconds they are forgotten then."""
+    monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 6000)
+    return 20.0
+
+
+class Cluster:
+    """Nodes in a ring."""
+
+    def __init__(self, net: Network, count: int, replicas: int, **options: Any) -> None:
+        self.net = net
+        self.ring = GivenRing(replicas)
+        self.options = options
+        first = net.node(1, ring=self.ring, **options)
+        self.nodes = [first, *(net.node(n, join=(first,), ring=self.ring, **options) for n in range(2, count + 1))]
+        net.until(lambda: all(len(node.linked()) == count - 1 for node in self.nodes))
+        self.ring.become(self.nodes)
+        net.run(0.3)
+
+    def node(self, node_id: int) -> Node:
+        return next(node for node in self.nodes if node.identity.node_id == node_id)
+
+    def primary(self, key: bytes) -> Node:
+        return self.node(self.nodes[0].replicator.ring.view.primary(slot_of(key)))
+
+    def holders(self, key: bytes) -> list[Node]:
+        view = self.nodes[0].replicator.ring.view
+        return [self.node(node_id) for node_id in view.holders(slot_of(key), self.ring.replicas)]
+
+    def write(self, keys: Iterable[bytes], value: bytes = b"v") -> None:
+        for key in keys:
+            self.primary(key).store().put(key, value)
+
+    def of(self, node: Node, keys: Iterable[bytes] = KEYS) -> set[bytes]:
+        """Return those of the keys that belong to a node."""
+        return {key for key in keys if node in self.holders(key)}
+
+    def held(self, node: Node) -> set[bytes]:
+        return set(node.contents())
+
+    def sync(self, seconds: float = 10.0, keys: Iterable[bytes] = KEYS) -> None:
+        """Await that each node holds its share of the keys, and nothing else."""
+        alive = [node for node in self.nodes if node.clock.alive]
+        self.net.until(lambda: all(self.held(node) == self.of(node, keys) for node in alive), seconds)
+
+    def quiet(self) -> None:
+        self.net.until(
+            lambda: all(node.is_in_sync() and not node.replication.anti_entropy.jobs for node in self.nodes if node.clock.alive)
+        )
+
+    def away(self, node: Node) -> None:
+        """Have a node reach nobody, and everybody notice."""
+        for other in self.nodes:
+            if other is not node:
+                self.net.cut(node, other)
+                self.net.reset(node, other)
+        self.net.run(0.1)
+
+    def back(self) -> None:
+        self.net.heal()
+        alive = [node for node in self.nodes if node.clock.alive]
+        self.net.until(lambda: all(len(node.linked()) == len(alive) - 1 for node in alive))
+
+    def restart(self, node: Node) -> Node:
+        """Kill a node and start it anew without its data."""
+        node.kill()
+        self.net.run(0.2)
+        again = self.net.node(
+            node.number, join=[each for each in self.nodes if each is not node][:1], ring=self.ring, **self.options
+        )
+        self.nodes[self.nodes.index(node)] = again
+        return again
+
+
+@pytest.fixture
+def five(net: Network) -> Cluster:
+    return Cluster(net, 5, 3)
+
+
+def records(node: Node) -> int:
+    return node.replication.anti_entropy.records
+
+
+@pytest.mark.parametrize(("count", "replicas"), [(3, 2), (5, 3), (3, 3)])
+def test_a_key_is_on_the_nodes_of_its_slot_and_on_no_other(net: Network, count: int, replicas: int) -> None:
+    cluster = Cluster(net, count, replicas)
+    cluster.write(KEYS)
+    cluster.sync()
+    assert sum(len(cluster.held(node)) for node in cluster.nodes) == replicas * len(KEYS)
+    for key in KEYS[:100]:
+        cluster.primary(key).store().delete(key)
+    cluster.sync(keys=KEYS[100:])
+
+
+def test_who_is_there_is_told_at_once_though_another_member_is_away(net: Network) -> None:
+    cluster = Cluster(net, 3, 3)
+    writer, there, away = cluster.nodes
+    cluster.away(away)
+    cluster.quiet()
+    feeds = writer.replicator.feeds
+    for number in range(5):
+        writer.store().put(b"%d" % number, b"v")
+    writer.replication.changes.drain()
+    told, hints = (feeds[node.identity.node_id] for node in (there, away))
+    assert (told.waiting, told.unanswered) == (0, 1)
+    assert (hints.waiting, hints.unanswered) == (5, 0)
+    cluster.back()
+    net.until(lambda: len(cluster.held(away)) == 5)
+
+
+def test_a_store_with_fewer_replicas_uses_the_first_nodes_of_each_list(five: Cluster) -> None:
+    for node in five.nodes:
+        node.store("db1").replicas = 2
+    for key in KEYS:
+        five.primary(key).store("db1").put(key, b"v")
+    five.quiet()
+    for key in KEYS:
+        assert [key in node.contents("db1") for node in five.holders(key)] == [True, True, False]
+
+
+def test_what_changes_in_a_turn_is_told_to_all_holders_by_one_message_each(net: Network) -> None:
+    three = Cluster(net, 3, 3)
+    three.quiet()
+    writer = three.nodes[0]
+    keys = [key for key in KEYS if three.primary(key) is writer][:20]
+    meter = writer.peers.metrics.meter(ReplicateData.TYPE)
+    sent = meter.round_trips.count
+    three.write(keys)
+    three.quiet()
+    assert all(three.held(node) == set(keys) for node in three.nodes)
+    assert meter.round_trips.count - sent == 2
+
+
+def test_a_member_that_was_away_gets_its_hints_and_nothing_is_compared(five: Cluster) -> None:
+    five.write(KEYS[:100], b"old")
+    five.quiet()
+    away = five.nodes[3]
+    five.away(away)
+    # Its own keys are written by nobody: the ring has not moved.
+    written = [key for key in KEYS if five.primary(key) is not away]
+    five.write(written, b"new")
+    five.net.run(0.5)
+    feeds = [node.replicator.feeds[away.identity.node_id] for node in five.nodes if node is not away]
+    assert sum(feed.waiting for feed in feeds) == len(five.of(away, written))
+    five.back()
+    five.net.until(lambda: all(away.store().get(key) == b"new" for key in five.of(away, written)))
+    assert sum(records(node) for node in five.nodes) == 0
+
+
+def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network) -> None:
+    cluster = Cluster(net, 3, 2, outbox=20)
+    cluster.write(KEYS[:100], b"old")
+    cluster.quiet()
+    away = cluster.nodes[2]
+    cluster.away(away)
+    for key in KEYS:
+        if cluster.primary(key) is not away:
+            cluster.write([key], b"new")
+            net.run(0.01)
+    for node in cluster.nodes[:2]:
+        assert node.replicator.feeds[away.identity.node_id].waiting <= 20
+    cluster.back()
+    written = [key for key in KEYS if cluster.primary(key) is not away]
+    net.until(lambda: all(away.store().get(key) == b"new" for key in cluster.of(away, written)))
+    assert sum(records(node) for node in cluster.nodes) > 0
+
+
+def test_what_was_deleted_while_a_member_was_away_does_not_come_back(five: Cluster) -> None:
+    five.write(KEYS)
+    five.sync()
+    away = five.nodes[1]
+    five.away(away)
+    gone = [key for key in KEYS if five.primary(key) is not away][::2]
+    for key in gone:
+        five.primary(key).store().delete(key)
+    five.net.run(0.2)
+    five.back()
+    five.sync(keys=set(KEYS) - set(gone))
+
+
+def test_what_was_deleted_does_not_come_back_though_the_hints_are_lost(net: Network) -> None:
+    cluster = Cluster(net, 3, 3, outbox=10)
+    cluster.write(KEYS)
+    cluster.sync()
+    away = cluster.nodes[1]
+    cluster.away(away)
+    gone = [key for key in KEYS if cluster.primary(key) is not away]
+    for key in gone:
+        cluster.primary(key).store().delete(key)
+    net.run(0.2)
+    cluster.back()
+    cluster.sync(keys=set(KEYS) - set(gone))
+
+
+def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_missed_them(net: Network) -> None:
+    cluster = Cluster(net, 3, 3, outbox=10)
+    away = cluster.nodes[1]
+    is_there = True
+
+    def tend():
+        for node in cluster.nodes:
+            node.store().tend(lambda: False)
+
+    for node in cluster.nodes:
+        node.store()._tombstones.ttl_ms = 1000
+        node.replication.repair.heard_until = lambda: None if is_there else 0
+    cluster.write(KEYS)
+    cluster.sync()
+    is_there = False
+    cluster.away(away)
+    gone = [key for key in KEYS if cluster.primary(key) is not away]
+    for key in gone:
+        cluster.primary(key).store().delete(key)
+    net.run(3)
+    tend()
+    cluster.back()
+    cluster.sync(keys=set(KEYS) - set(gone))
+    is_there = True
+    net.run(1)
+    tend()
+    assert not any(node.store().tombstones for node in cluster.nodes)
+
+
+def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) -> None:
+    five.write(KEYS)
+    five.sync()
+    away = five.nodes[4]
+    five.away(away)
+    five.nodes[0].store().flush()
+    five.net.run(0.2)
+    later = [key for key in KEYS[:50] if five.primary(key) is not away]
+    five.write(later)
+    five.back()
+    five.sync(keys=later)
+
+
+def test_a_flush_whose_maker_is_gone_is_told_by_who_heard_of_it(net: Network) -> None:
+    cluster = Cluster(net, 3, 3)
+    cluster.write(KEYS)
+    cluster.sync()
+    maker, witness, away = cluster.nodes
+    cluster.away(away)
+    maker.store().flush()
+    net.run(0.1)
+    maker.kill()
+    cluster.back()
+    net.until(lambda: not cluster.held(away) and away.store().floor == witness.store().floor)
+
+
+def test_a_member_that_starts_empty_is_levelled_though_nobody_says_that_it_must(five: Cluster) -> None:
+    five.write(KEYS)
+    five.sync()
+    five.restart(five.nodes[2])
+    five.sync()
+
+
+def test_a_member_that_is_held_for_dead_does_not_take_itself_for_level(five: Cluster) -> None:
+    five.write(KEYS)
+    five.sync()
+    empty = five.nodes[2]
+    empty.kill()
+    five.ring.become(five.nodes, live=[node for node in five.nodes if node is not empty])
+    five.net.run(0.2)
+    again = five.restart(empty)
+    assert not again.replication.catching_up.is_in_sync
+    five.net.until(lambda: again.replication.catching_up.is_in_sync)
+    assert five.held(again) == five.of(again)
+
+
+def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it_is_level(five: Cluster) -> None:
+    five.write(KEYS)
+    five.sync()
+    empty = five.nodes[2]
+    others = [node for node in five.nodes if node is not empty]
+    told: list[bool] = []
+    empty.kill()
+    five.ring.become(five.nodes, live=others)
+    five.net.run(0.2)
+    again = five.restart(empty)
+    again.replication.catching_up.on_in_sync = lambda: told.append(True)
+    five.net.until(lambda: len(again.linked()) == 4)
+    five.ring.become(five.nodes, syncing=[again])
+    assert not again.replication.catching_up.is_in_sync
+    five.net.until(lambda: told)
+    assert again.replication.catching_up.is_in_sync
+    assert five.held(again) == five.of(again)
+    five.ring.become(five.nodes)
+    five.net.run(0.5)
+    assert told == [True]
+
+
+def test_a_record_that_differs_is_found_and_mended_in_the_background(net: Network) -> None:
+    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    key = KEYS[0]
+    primary, replica = cluster.holders(key)
+    replica.store().drop_slot(slot_of(key))
+    lone = next(key for key in (b"lone:%d" % n for n in range(1000)) if cluster.primary(key) is primary)
+    other = next(node for node in cluster.holders(lone) if node is not primary)
+    other.store().apply_put(lone, b"planted", 0, other.store().next_stamp())
+    net.until(lambda: replica.store().get(key) == b"v" and primary.store().get(lone) == b"planted", 8)
+    net.until(lambda: primary.replication.repair.mended == 2)
+
+
+def test_a_member_that_answers_late_is_not_asked_more_meanwhile(net: Network) -> None:
+    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    late = cluster.nodes[2]
+    lacking = next(key for key in KEYS if late in cluster.holders(key)[1:])
+    late.store().drop_slot(slot_of(lacking))
+    busy, waiting = late.replication.anti_entropy.slices, []
+    work_on = busy.add
+    busy.add = lambda work, **_: waiting.append(work)  # type: ignore[method-assign]
+    net.run(4)
+    assert 0 < len(waiting) < 5
+    busy.add = work_on  # type: ignore[method-assign]
+    for work in waiting:
+        work_on(work)
+    rounds = [node.replication.repair.rounds for node in cluster.nodes]
+    net.run(5)
+    assert all(node.replication.repair.rounds > before for node, before in zip(cluster.nodes, rounds, strict=True))
+
+
+def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AntiEntropy, "answer_joint", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
+    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    replica = cluster.holders(KEYS[0])[1]
+    replica.store().drop_slot(slot_of(KEYS[0]))
+    net.until(lambda: replica.store().get(KEYS[0]) == b"v", 8)
+
+
+def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:
+    cluster = Cluster(net, 3, 2, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    net.run(3)
+    asked = [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes]
+    net.run(6)
+    assert [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes] == asked
+
+
+def test_a_key_that_is_suspected_is_mended_at_once(net: Network) -> None:
+    cluster = Cluster(net, 3, 2)
+    cluster.write(KEYS)
+    cluster.sync()
+    key = KEYS[0]
+    primary, replica = cluster.holders(key)
+    replica.store().drop_slot(slot_of(key))
+    primary.replication.repair.suspect(primary.store(), key)
+    net.until(lambda: replica.store().get(key) == b"v", 1)
+    primary.store().drop_slot(slot_of(key))
+    replica.replication.repair.suspect(replica.store(), key)
+    net.until(lambda: primary.store().get(key) == b"v", 1)
+
+
+def buried(store: Store, keys: Iterable[bytes]) -> int:
+    return sum(bool(store.tombstone(key)) for key in keys)
+
+
+def test_deletions_are_forgotten_once_all_holders_were_seen_level(net: Network, settling: float) -> None:
+    cluster = Cluster(net, 3, 3, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    for key in KEYS[:50]:
+        cluster.primary(key).store().delete(key)
+    cluster.sync(keys=KEYS[50:])
+    net.run(settling / 4)
+    assert [buried(node.store(), KEYS) for node in cluster.nodes] == [50] * 3
+    net.until(lambda: not any(buried(node.store(), KEYS) for node in cluster.nodes), 3 * settling / 4)
+    assert len(cluster.held(cluster.nodes[0])) == 150
+
+
+def test_deletions_are_remembered_while_a_holder_is_away(net: Network, settling: float) -> None:
+    cluster = Cluster(net, 3, 3, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    away = cluster.nodes[2]
+    cluster.away(away)
+    gone = [key for key in KEYS if cluster.primary(key) is not away]
+    for key in gone:
+        cluster.primary(key).store().delete(key)
+    net.run(settling)
+    assert [buried(node.store(), gone) for node in cluster.nodes[:2]] == [len(gone)] * 2
+    cluster.back()
+    cluster.sync(keys=set(KEYS) - set(gone), seconds=20)
+
+
+@pytest.mark.all_slots
+def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net: Network) -> None:
+    cluster = Cluster(net, 4, 2, repair=2.0)
+    old, new = cluster.nodes[:3], cluster.nodes[3]
+    cluster.ring.become(old)
+    cluster.write(KEYS)
+    net.until(lambda: sum(len(cluster.held(node)) for node in old) == 400)
+    cluster.ring.become(old, pending=cluster.nodes)
+    catching_up = new.replication.catching_up
+    assert catching_up.progress()[0] < catching_up.progress()[1]
+    net.until(lambda: catching_up.progress()[0] == catching_up.progress()[1])
+    _, total, count, size = catching_up.progress()
+    assert total > 4000
+    assert count >= len(cluster.held(new)) > 50
+    assert size > 0
+    # Writes go to the old and to the new nodes meanwhile.
+    cluster.write(KEYS[:20], b"while pending")
+    cluster.ring.become(cluster.nodes)
+    assert new.replication.catching_up.progress()[:2] == (0, 0)
+    cluster.sync(seconds=20)
+    for key in KEYS[:20]:
+        assert {node.store().get(key) for node in cluster.holders(key)} == {b"while pending"}
+
+
+def test_a_plan_that_is_given_up_leaves_nothing_at_the_node_that_was_to_get_slots(net: Network) -> None:
+    cluster = Cluster(net, 4, 2, repair=2.0)
+    old, new = cluster.nodes[:3], cluster.nodes[3]
+    cluster.ring.become(old)
+    cluster.write(KEYS)
+    cluster.ring.become(old, pending=cluster.nodes)
+    net.until(lambda: cluster.held(new))
+    cluster.ring.become(old)
+    net.until(lambda: not cluster.held(new), 20)
+    net.until(lambda: all(cluster.held(node) == cluster.of(node) for node in old))
+
+
+def test_what_was_written_between_two_plans_is_not_taken_for_compared_since_the_first_of_them_had_begun_to(net: Network) -> None:
+    cluster = Cluster(net, 4, 2)
+    old, new = cluster.nodes[:3], cluster.nodes[3]
+    cluster.ring.become(old)
+    cluster.write(KEYS)
+    cluster.quiet()
+    cluster.ring.become(old, pending=cluster.nodes)
+    catching_up = new.replication.catching_up
+    net.until(lambda: cluster.held(new))
+    assert catching_up.progress()[0] < catching_up.progress()[1]
+    cluster.ring.become(old)
+    cluster.write(KEYS, b"between")
+    net.run(0.01)
+    cluster.ring.become(old, pending=cluster.nodes)
+    net.until(lambda: catching_up.progress()[0] == catching_up.progress()[1])
+    cluster.ring.become(cluster.nodes)
+    mine = [key for key in KEYS if new in cluster.holders(key)]
+    assert {new.store().get(key) for key in mine} == {b"between"}
+
+
+def test_a_node_that_has_not_heard_of_the_ring_yet_is_asked_again(net: Network) -> None:
+    cluster = Cluster(net, 3, 2)
+    old, new = cluster.nodes[:2], cluster.nodes[2]
+    cluster.ring.become(old)
+    cluster.write(KEYS)
+    cluster.quiet()
+    cluster.ring.become(old, pending=cluster.nodes, only=[new])
+    net.run(2)
+    # What the others would write now, they would not tell the new node: it must not take itself for level.
+    assert new.replication.catching_up.progress()[0] == 0
+    cluster.ring.become(old, pending=cluster.nodes)
+    net.until(lambda: new.replication.catching_up.progress()[0] == new.replication.catching_up.progress()[1])
+
+
+def test_levelling_keeps_to_its_rate(net: Network) -> None:
+    cluster = Cluster(net, 2, 1, replication={"rebalance_rate": 20_000})
+    one, two = cluster.nodes
+    cluster.ring.become([one])
+    for number in range(400):
+        one.store().put(b"%d" % number, b"x" * 1000)
+    cluster.quiet()
+    cluster.ring.become([one], pending=[two])
+    began = net.clock.seconds()
+    net.until(lambda: len(cluster.held(two)) == 400, 60)
+    # 400 kB at 20 kB a second, but for a message at the beginning.
+    assert 16 < net.clock.seconds() - began < 24
+
+
+def test_what_a_node_that_is_no_holder_took_goes_to_the_holders_and_is_dropped(net: Network) -> None:
+    cluster = Cluster(net, 3, 1, repair=2.0)
+    key = KEYS[0]
+    stranger = next(node for node in cluster.nodes if node not in cluster.holders(key))
+    stranger.store().put(key, b"v")
+    net.until(lambda: cluster.primary(key).store().get(key) == b"v")
+    net.until(lambda: not cluster.held(stranger), 10)
+    assert cluster.primary(key).store().get(key) == b"v"
+
+
+def test_no_key_that_was_given_up_is_deleted_by_a_change_that_still_waited_to_be_told(net: Network) -> None:
+    cluster = Cluster(net, 3, 2, repair=2.0)
+    key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
+    primary, replica = cluster.holders(key)
+    third = next(node for node in cluster.nodes if node not in (primary, replica))
+    cluster.away(replica)
+    primary.store().put(key, b"v")
+    net.run(0.1)
+    cluster.ring.become([third, replica], live=[third])
+    net.until(lambda: third.store().get(key) == b"v", 10)
+    net.until(lambda: not cluster.held(primary), 10)
+    net.heal()
+    net.until(lambda: len(replica.linked()) == 2)
+    cluster.ring.become([third, replica])
+    net.run(6)
+    assert third.store().get(key) == b"v"
+    assert replica.store().get(key) == b"v"
+
+
+def test_a_member_that_missed_a_key_from_first_to_last_learns_that_it_was_deleted(net: Network) -> None:
+    cluster = Cluster(net, 3, 3, outbox=5)
+    away = cluster.nodes[2]
+    cluster.write(KEYS)
+    cluster.sync()
+    cluster.away(away)
+    # Their slots hold the same otherwise.
+    keys = [b"{%s}short-lived" % key for key in KEYS if cluster.primary(key) is not away]
+    cluster.write(keys)
+    net.run(0.1)
+    for key in keys:
+        cluster.primary(key).store().delete(key)
+    net.run(0.1)
+    assert not any(away.store().tombstone(key) for key in keys)
+    cluster.back()
+    # It may come to speak for their slots, and then an older copy must not come back.
+    net.until(lambda: all(away.store().tombstone(key) for key in keys))
+
+
+def test_strangers_learn_nothing_of_what_is_held(net: Network) -> None:
+    node = net.node(1)
+    node.store().put(b"k", b"v")
+    peer = connect_raw(net, node)
+    peer.send(DigestRequest(False, "default", ()), SlotPull("default", (PulledSlot(slot_of(b"k")),), ()))
+    net.run(0.1)
+    assert [answer.error_code for answer in peer.of(GenericError)] == [ErrorCode.NOT_AUTHORIZED] * 2
+    assert not peer.of(ReplicateData)
+
+
+def test_questions_beyond_the_last_slot_are_refused(net: Network) -> None:
+    cluster = Cluster(net, 2, 2)
+    one, two = cluster.nodes
+    answers: list[Any] = []
+    link = one.membership.links()[0]
+    for question in (
+        DigestRequest(False, "default", (SlotDigest(SLOTS, 1),)),
+        SlotPull("default", (PulledSlot(SLOTS),), ()),
+        SlotPull("default", (), ()),
+    ):
+        link.request(question).addBoth(answers.append)
+    net.run(0.1)
+    assert [answer for answer in answers if isinstance(answer, DigestResponse)] == [DigestResponse(b"\0")]
+    assert [answer.status for answer in answers if isinstance(answer, SlotPullResponse)] == [Status.ERROR] * 2
+    assert two.linked()
+
+
+def test_members_are_levelled_though_a_frame_holds_little(net: Network) -> None:
+    cluster = Cluster(net, 2, 2, max_frame=3000)
+    one, two = cluster.nodes
+    cluster.ring.become([one])
+    keys = [b"%d" % number for number in range(3000)]
+    for key in keys:
+        one.store().put(key, b"v")
+    cluster.quiet()
+    cluster.ring.become([one], pending=[one, two])
+    net.until(lambda: len(cluster.held(two)) == 3000, 30)
+    # And the other way round: one asks, and two has what it lacks.
+    cluster.ring.become([one, two])
+    for key in keys[:1000]:
+        one.store().drop_slot(slot_of(key))
+    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    net.until(lambda: len(cluster.held(one)) == 3000, 30)
+    for key in keys[:1000]:
+        two.store().drop_slot(slot_of(key))
+    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    net.until(lambda: len(cluster.held(two)) == 3000, 30)
+
+
+def test_no_deletion_is_forgotten_that_the_storage_tier_does_not_have(net: Network, settling: float) -> None:
+    cluster = Cluster(net, 2, 2, repair=2.0)
+    cluster.write(KEYS)
+    cluster.sync()
+    stored = cluster.nodes[0].store().next_stamp()
+    for node in cluster.nodes:
+        node.replication.repair.stored_until = lambda store: stored
+    for key in KEYS:
+        cluster.primary(key).store().delete(key)
+    net.run(settling)
+    assert [buried(node.store(), KEYS) for node in cluster.nodes] == [200] * 2

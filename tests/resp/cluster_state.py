@@ -1,0 +1,32 @@
+"""What members agree on, for engines without a cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster_state.commands import ChangeLibraries
+from hypercache.resp.replies import OK, error
+from tests.cluster_state.plane import founded
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.scripting.libraries import Library
+
+
+class AgreedLibraries:
+    """Libraries of functions by the rules of the control plane; what is asked for is agreed on at once."""
+
+    def __init__(self) -> None:
+        self._plane = founded()
+
+    def all(self) -> Mapping[str, Library]:
+        return self._plane.state.libraries
+
+    def change(self, done: Callable[[bytes], None], *, of_all: bool = False, **changes: Any) -> None:
+        outcome = self._plane.apply(ChangeLibraries(**{name: _frozen(value) for name, value in changes.items()})).outcome
+        done(OK if outcome.ok else error(f"ERR {outcome.text}"))
+
+
+def _frozen(value: Any) -> Any:
+    return tuple(value) if isinstance(value, list) else value

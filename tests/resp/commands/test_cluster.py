@@ -1,0 +1,298 @@
+"""CLUSTER, READONLY, READWRITE, ASKING, WAIT."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import hiredis
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.resp.commands.cluster.wait import Copies
+from hypercache.resp.topology import TopologyLink, TopologyNode, node_of, shown_id, slot_ranges
+from hypercache.slots import SLOTS, slot_of
+from tests.resp.exchange import EngineClient
+from tests.resp.topologies import FixedTopology
+
+ONE, TWO, THREE = (shown_id(node_id).decode() for node_id in (1, (1 << 64) - 1, 3))
+
+
+def decode(answer: bytes) -> object:
+    reader = hiredis.Reader(encoding="utf-8")
+    reader.feed(answer)
+    return reader.gets()
+
+
+@pytest.fixture
+def client() -> EngineClient:
+    client = EngineClient()
+    client.server.topology = FixedTopology(
+        1,
+        [
+            TopologyNode(1, "10.0.0.1", 6379, 7379, is_self=True),
+            TopologyNode(3, "10.0.0.3", 6379, 7379, is_down=True, is_linked=False),
+            TopologyNode((1 << 64) - 1, "10.0.0.2", 6380, 7380, is_suspected=True),
+        ],
+        [1] * 100 + [0] * 100 + [(1 << 64) - 1] * (SLOTS - 201) + [1],
+        version=12,
+        links=[TopologyLink(3, dialled=False, waiting_bytes=7)],
+    )
+    return client
+
+
+def test_slots_names_the_primary_of_each_range_and_no_range_of_slots_without_one(client: EngineClient) -> None:
+    assert decode(client.run("cluster", "slots")) == [
+        [0, 99, ["10.0.0.1", 6379, ONE, []]],
+        [200, SLOTS - 2, ["10.0.0.2", 6380, TWO, []]],
+        [SLOTS - 1, SLOTS - 1, ["10.0.0.1", 6379, ONE, []]],
+    ]
+
+
+def test_shards_names_every_node_with_its_slots(client: EngineClient) -> None:
+    client.run("hello", 3)
+    shards = decode(client.run("cluster", "shards"))
+    assert isinstance(shards, list)
+    assert [(shard["slots"], shard["nodes"][0]["id"], shard["nodes"][0]["health"]) for shard in shards] == [
+        ([0, 99, SLOTS - 1, SLOTS - 1], ONE, "online"),
+        ([], THREE, "fail"),
+        ([200, SLOTS - 2], TWO, "online"),
+    ]
+
+
+def test_nodes_has_a_line_for_each_node(client: EngineClient) -> None:
+    assert decode(client.run("cluster", "nodes")) == (
+        f"{ONE} 10.0.0.1:6379@7379 myself,master - 0 0 12 connected 0-99 16383\n"
+        f"{THREE} 10.0.0.3:6379@7379 master,fail - 0 0 12 disconnected\n"
+        f"{TWO} 10.0.0.2:6380@7380 master,fail? - 0 0 12 connected 200-16382\n"
+    )
+
+
+def test_the_port_for_all_clients_is_none_of_the_masters(client: EngineClient) -> None:
+    nodes = [
+        TopologyNode(1, "10.0.0.1", 9379, 7379, is_self=True, plain_port=6379),
+        TopologyNode(3, "10.0.0.3", 9379, 7379),
+    ]
+    client.server.topology = FixedTopology(1, nodes, [1] * SLOTS)
+    plain = shown_id(1, plain=True).decode()
+    other = f"{THREE} 10.0.0.3:9379@7379 master - 0 0 1 connected\n"
+    assert decode(client.run("cluster", "nodes")) == (
+        f"{ONE} 10.0.0.1:9379@7379 master - 0 0 1 connected 0-16383\n"
+        f"{plain} 10.0.0.1:6379@7379 myself,slave {ONE} 0 0 1 connected\n{other}"
+    )
+    client.session.clustered = True
+    assert decode(client.run("cluster", "nodes")) == f"{ONE} 10.0.0.1:9379@7379 myself,master - 0 0 1 connected 0-16383\n{other}"
+
+
+def test_info_says_that_slots_are_not_served(client: EngineClient) -> None:
+    text = decode(client.run("cluster", "info"))
+    assert isinstance(text, str)
+    fields = dict(line.split(":") for line in text.splitlines())
+    assert fields == {
+        "cluster_state": "fail",
+        "cluster_slots_assigned": "16384",
+        "cluster_slots_ok": "16284",
+        "cluster_slots_pfail": "0",
+        "cluster_slots_fail": "100",
+        "cluster_known_nodes": "3",
+        "cluster_size": "2",
+        "cluster_current_epoch": "12",
+        "cluster_my_epoch": "12",
+    }
+
+
+def test_where_clients_do_not_know_a_way_to_a_node_it_is_left_out(client: EngineClient) -> None:
+    nodes = [TopologyNode(1, is_self=True, port=6379), TopologyNode(2, "10.0.0.2"), TopologyNode(3, port=6379)]
+    client.server.topology = FixedTopology(1, nodes, [1, 2, 3] + [1] * (SLOTS - 3))
+    assert decode(client.run("cluster", "slots")) == [
+        [0, 0, ["", 6379, ONE, []]],
+        [3, SLOTS - 1, ["", 6379, ONE, []]],
+    ]
+    shards = decode(client.run("cluster", "shards"))
+    assert isinstance(shards, list)
+    assert len(shards) == 1
+    lines = decode(client.run("cluster", "nodes"))
+    assert isinstance(lines, str)
+    assert [line.split()[2] for line in lines.splitlines()] == ["myself,master", "master,noaddr", "master,noaddr"]
+
+
+def test_large_replies_are_encoded_once_a_topology_and_protocol(client: EngineClient) -> None:
+    topology = client.server.topology
+    assert topology is not None
+    for resp in (2, 3):
+        client.run("hello", resp)
+        for what in ("slots", "shards"):
+            first = client.run("cluster", what)
+            assert topology.shown[what, resp] == first
+            topology.shown[what, resp] = b"+kept\r\n"
+            assert client.run("cluster", what) == b"+kept\r\n"
+
+
+def test_the_slots_of_cluster_nodes_are_found_once_a_topology(client: EngineClient) -> None:
+    client.run("cluster", "nodes")
+    client.server.topology.shown["ranges", 3] = b" kept"
+    assert b" kept\n" in client.run("cluster", "nodes")
+
+
+def test_links_shows_each_with_its_direction(client: EngineClient) -> None:
+    client.run("hello", 3)
+    assert decode(client.run("cluster", "links")) == [
+        {
+            "direction": "from",
+            "node": THREE,
+            "create-time": 0,
+            "events": "rw",
+            "send-buffer-allocated": 7,
+            "send-buffer-used": 7,
+        }
+    ]
+
+
+def test_ids_are_forty_hexadecimal_digits_of_which_the_first_eight_tell_nodes_apart(client: EngineClient) -> None:
+    shown = [shown_id(node_id, plain=plain) for node_id in (1, 2, 0xABC, (1 << 64) - 1) for plain in (False, True)]
+    assert {len(each) for each in shown} == {40}
+    assert len({each[:8] for each in shown}) == len(shown)
+    assert shown[4][16:] == b"0" * 21 + b"abc"
+    assert [node_of(each) for each in shown] == [1, 0, 2, 0, 0xABC, 0, (1 << 64) - 1, 0]
+    assert node_of(b"0" * 37 + b"abc") == 0xABC, "so ids began in the first release"
+    assert node_of(b"x") == node_of(b"") == node_of(b"f" * 40) == 0
+    assert decode(client.run("cluster", "myid")) == decode(client.run("cluster", "myshardid")) == ONE
+
+
+def test_every_node_is_a_primary_and_has_no_replica(client: EngineClient) -> None:
+    for name in ("replicas", "slaves"):
+        assert client.run("cluster", name, TWO.upper()) == b"*0\r\n"
+        assert client.run("cluster", name, "x") == b"-ERR Unknown node x\r\n"
+    assert client.run("cluster", "count-failure-reports", THREE) == b":0\r\n"
+
+
+def test_keys_are_counted_and_named_by_their_slot(client: EngineClient) -> None:
+    slot = slot_of(b"{tag}")
+    assert client.run("cluster", "keyslot", "a{tag}b") == b":%d\r\n" % slot
+    keys = {f"{number}{{tag}}".encode() for number in range(5)}
+    for key in keys:
+        client.run("set", key, "v")
+    client.run("set", "other", "v")
+    assert client.run("cluster", "countkeysinslot", slot) == b":5\r\n"
+    found = decode(client.run("cluster", "getkeysinslot", slot, 3))
+    assert isinstance(found, list)
+    assert len(set(found)) == 3
+    assert {key.encode() for key in found} < keys
+    assert client.run("cluster", "getkeysinslot", slot, 0) == b"*0\r\n"
+
+
+@pytest.mark.parametrize(
+    ("args", "hint"),
+    [
+        (("meet", "127.0.0.1", 7000), "--join"),
+        (("forget", ONE), "HYPERCACHE.NODE REMOVE"),
+        (("reset",), "HYPERCACHE.NODE LEAVE"),
+        (("addslots", 1), "HYPERCACHE.NODE WEIGHT"),
+        (("setslot", 1, "stable"), "HYPERCACHE.NODE WEIGHT"),
+        (("failover", "force"), "HYPERCACHE.NODE DRAIN"),
+        (("replicate", ONE), "HYPERCACHE.STORE CREATE"),
+        (("bumpepoch",), "ring version"),
+    ],
+)
+def test_what_is_done_otherwise_here_says_how(client: EngineClient, args: tuple[str | int, ...], hint: str) -> None:
+    answer = client.run("cluster", *args).decode()
+    assert answer.startswith(f"-ERR CLUSTER {str(args[0]).upper()} is not served: ")
+    assert hint in answer
+
+
+def test_a_node_by_itself_is_the_primary_of_all_slots() -> None:
+    client = EngineClient()
+    client.server.run_id = "00000000000000ff" + "1" * 24
+    own_id = shown_id(0xFF).decode()
+    assert decode(client.run("cluster", "slots")) == [[0, SLOTS - 1, ["", 0, own_id, []]]]
+    assert decode(client.run("cluster", "myid")) == own_id
+    assert decode(client.run("cluster", "nodes")) == f"{own_id} :0@0 myself,master - 0 0 1 connected 0-16383\n"
+    assert client.run("cluster", "links") == b"*0\r\n"
+    assert b"cluster_state:ok" in client.run("cluster", "info")
+
+
+@pytest.mark.parametrize(
+    ("primaries", "ranges"),
+    [
+        ([0, 0], []),
+        ([7, 7, 7], [(0, 2, 7)]),
+        ([0, 7, 7, 8, 0, 7], [(1, 2, 7), (3, 3, 8), (5, 5, 7)]),
+    ],
+)
+def test_slots_with_one_primary_are_a_range(primaries: list[int], ranges: list[tuple[int, int, int]]) -> None:
+    assert slot_ranges(primaries) == ranges
+
+
+def test_readonly_and_asking_are_remembered_by_the_connection(client: EngineClient) -> None:
+    assert not client.session.readonly
+    assert client.run("readonly") == b"+OK\r\n"
+    assert client.session.readonly
+    client.run("readwrite")
+    assert not client.session.readonly
+    assert client.run("asking") == b"+OK\r\n"
+    assert client.session.asking
+    client.run("readonly")
+    client.run("reset")
+    assert not (client.session.readonly or client.session.asking)
+
+
+class Waiting:
+    """Takes what WAIT asks for."""
+
+    def __init__(self) -> None:
+        self.asked: list[tuple[object, int, int, Callable[[int], None]]] = []
+
+    def known(self, session: object) -> None:
+        """Say that others must be asked."""
+
+    def wait(self, session: object, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
+        self.asked.append((session, count, timeout_ms, done))
+
+
+def wait_of(client: EngineClient) -> Waiting:
+    waiting: Any = Waiting()
+    client.server.copies = waiting
+    return waiting
+
+
+def test_wait_answers_when_the_replicas_have_it(client: EngineClient) -> None:
+    waiting = wait_of(client)
+    assert client.run("wait", 2, 500) == b""
+    [(session, count, timeout_ms, done)] = waiting.asked
+    assert (session, count, timeout_ms) == (client.session, 2, 500)
+    assert client.run("ping") == b""
+    done(3)
+    assert client.raw(b"") == b":3\r\n+PONG\r\n"
+
+
+@pytest.mark.parametrize(
+    ("args", "line"),
+    [
+        (("x", 0), "value is not an integer or out of range"),
+        ((0, "x"), "timeout is not an integer or out of range"),
+        ((0, -1), "timeout is negative"),
+    ],
+)
+def test_wait_refuses_what_is_no_number(client: EngineClient, args: tuple[str | int, ...], line: str) -> None:
+    waiting = wait_of(client)
+    assert client.run("wait", *args) == f"-ERR {line}\r\n".encode()
+    assert not waiting.asked
+
+
+def test_where_there_are_no_replicas_wait_says_so_at_once(client: EngineClient) -> None:
+    assert client.run("wait", 5, 0) == b":0\r\n"
+
+
+def test_in_a_transaction_nobody_waits(client: EngineClient) -> None:
+    waiting = wait_of(client)
+    client.run("multi")
+    client.run("wait", 2, 500)
+    assert client.run("exec") == b"*1\r\n:0\r\n"
+    assert not waiting.asked
+
+
+def test_where_each_answered_write_has_a_majority_wait_answers_at_once(client: EngineClient) -> None:
+    written: Any = SimpleNamespace(always=lambda store: 2)
+    client.server.copies = Copies(client.server, written, Clock())
+    assert client.run("wait", 5, 0) == b":2\r\n"

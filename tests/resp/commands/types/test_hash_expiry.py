@@ -1,0 +1,240 @@
+"""Expiry of single fields of hashes: what Redis' documentation and its own tests say of it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.resp.exchange import EngineClient
+from tests.resp.pubsub.test_keyspace_events import Listener
+
+HASH = "hset h a 1 b 2 c 3"
+WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"
+MISMATCH = "-ERR The `numfields` parameter must match the number of arguments"
+NO_FIELDS = "-ERR Mandatory argument FIELDS is missing or not at the right position"
+NOT_POSITIVE = "-ERR Number of fields must be a positive integer"
+NO_INTEGER = "-ERR value is not an integer or out of range"
+MOST_MS = 1 << 46
+
+
+def said(reply: bytes) -> str:
+    """Return a reply in words: what it holds, without its lengths."""
+    lines = reply.decode().split("\r\n")[:-1]
+    shown = [line[1:] if line[:1] == ":" else "nil" if line in ("$-1", "_") else line for line in lines if line[:1] not in "*%"]
+    return " ".join(line for line in shown if not line.startswith("$"))
+
+
+def run(client: EngineClient, line: str) -> str:
+    return said(client.run(*line.split()))
+
+
+@pytest.mark.parametrize(
+    ("request_", "reply"),
+    [
+        ("hexpire h 10 fields 2 a x", "1 -2"),
+        ("hexpire none 10 fields 2 a x", "-2 -2"),
+        ("hexpire h 0 fields 3 a a x", "2 -2 -2"),
+        ("hpexpireat h 1 fields 1 a", "2"),
+        ("hexpire h 9 xx fields 1 a", "0"),
+        ("hexpire h 9 gt fields 1 a", "0"),
+        ("hexpire h 9 lt fields 1 a", "1"),
+        ("hexpire h 9 nx fields 2 a a", "1 0"),
+        ("hexpire h -1 fields 1 a", "-ERR invalid expire time, must be >= 0"),
+        ("hexpire h x fields 1 a", NO_INTEGER),
+        (f"hpexpire h {MOST_MS} fields 1 a", "-ERR invalid expire time in 'hpexpire' command"),
+        (f"hexpireat h {MOST_MS // 1000 + 1} fields 1 a", "-ERR invalid expire time in 'hexpireat' command"),
+        ("hexpire h 9 fields 2 a", MISMATCH),
+        ("hexpire h 9 fields 1 a b", MISMATCH),
+        ("hexpire h 9 fields 0 a", "-ERR Parameter `numFields` should be greater than 0"),
+        ("hexpire h 9 gt lt fields 1 a", NO_FIELDS),
+        ("hexpire h 9 fields 1", "-ERR wrong number of arguments for 'hexpire' command"),
+        ("hexpire text x fields 1 a", WRONG_TYPE),
+        ("httl h fields 2 a x", "-1 -2"),
+        ("httl none fields 2 a x", "-2 -2"),
+        ("httl h field 1 a", NO_FIELDS),
+        ("httl h fields -1 a", NOT_POSITIVE),
+        ("httl text fields 1 a", WRONG_TYPE),
+        ("hpersist h fields 2 a x", "-1 -2"),
+        ("hpersist none fields 1 a", "-2"),
+        ("hgetdel h fields 3 a x a", "1 nil nil"),
+        ("hgetdel none fields 2 a b", "nil nil"),
+        ("hgetdel h fields 2 a", MISMATCH),
+        ("hgetex h fields 3 a x a", "1 nil 1"),
+        ("hgetex none ex 9 fields 1 a", "nil"),
+        ("hgetex h ex 9 px 9 fields 1 a", "-ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified"),
+        ("hgetex h persist 1 fields 1 a", NO_FIELDS),
+        ("hgetex h pxat 1 1", NO_FIELDS),
+        ("hgetex h fields 0 a", NOT_POSITIVE),
+        ("hgetex h ex bla fields 1 a", NO_INTEGER),
+        ("hgetex h px -1 fields 1 a", "-ERR invalid expire time, must be >= 0"),
+        ("hsetex h fields 2 a 5 x 6", "1"),
+        ("hsetex h fnx fields 2 a 5 x 6", "0"),
+        ("hsetex h fnx fields 1 x 6", "1"),
+        ("hsetex h fxx fields 2 a 5 x 6", "0"),
+        ("hsetex h fxx fields 2 a 5 b 6", "1"),
+        ("hsetex h fxx fnx fields 1 a b", "-ERR Only one of FXX or FNX arguments can be specified"),
+        ("hsetex h keepttl ex 9 fields 1 a b", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
+        ("hsetex h nx fields 1 a b", "-ERR unknown argument: nx"),
+        ("hsetex h ex fields 1 a b", NO_INTEGER),
+        ("hsetex h exat -1 1 a b", "-ERR invalid expire time, must be >= 0"),
+        ("hsetex h fields x a b", "-ERR invalid number of fields"),
+        ("hsetex h fields 1 a b more", "-ERR wrong number of arguments"),
+        ("hsetex h fxx fxx fxx fxx", "-ERR Only one of FXX or FNX arguments can be specified"),
+        ("hsetex h fxx ex 9 keepttl", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
+        ("hsetex h fxx ex 9 px", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
+        ("hsetex h fxx ex 9 fields", "-ERR missing FIELDS argument"),
+        ("hsetex text fields 1 a b", WRONG_TYPE),
+    ],
+)
+def test_replies_are_those_of_redis(request_: str, reply: str) -> None:
+    client = EngineClient()
+    for line in (HASH, "set text v"):
+        run(client, line)
+    assert run(client, request_) == reply
+    assert not client.failures
+
+
+def test_a_time_to_live_is_rounded_up_to_seconds() -> None:
+    client = EngineClient()
+    run(client, HASH)
+    run(client, "hpexpire h 1001 fields 1 a")
+    assert run(client, "httl h fields 1 a") == "2"
+    assert run(client, "hpttl h fields 1 a") == "1001"
+    assert run(client, "hpexpiretime h fields 1 a") == str(client.now_ms + 1001)
+    assert run(client, "hexpiretime h fields 1 a") == str(client.now_ms // 1000 + 2)
+
+
+@pytest.mark.parametrize(
+    ("write", "lives"),
+    [
+        ("hset h a 5", False),
+        ("hmset h a 5", False),
+        ("hsetex h fields 1 a 5", False),
+        ("hpersist h fields 1 a", False),
+        ("hgetex h persist fields 1 a", False),
+        ("hincrby h a 5", True),
+        ("hincrbyfloat h a 0.5", True),
+        ("hsetex h keepttl fields 1 a 5", True),
+        ("hsetnx h a 5", True),
+        ("hgetex h fields 1 a", True),
+        ("rename h g", True),
+        ("copy h g", True),
+    ],
+)
+def test_what_sets_a_field_anew_ends_its_deadline_and_what_changes_it_does_not(write: str, lives: bool) -> None:
+    client = EngineClient()
+    run(client, HASH)
+    run(client, "hexpire h 9 fields 1 a")
+    run(client, write)
+    key = "g" if run(client, "exists g") == "1" else "h"
+    assert run(client, f"httl {key} fields 1 a") == ("9" if lives else "-1")
+
+
+@pytest.mark.parametrize(
+    ("read", "reply"),
+    [
+        ("hget h a", "nil"),
+        ("hmget h a b", "nil 2"),
+        ("hgetall h", "b 2"),
+        ("hkeys h", "b"),
+        ("hvals h", "2"),
+        ("hlen h", "1"),
+        ("hexists h a", "0"),
+        ("hstrlen h a", "0"),
+        ("hscan h 0", "0 b 2"),
+        ("hrandfield h 5", "b"),
+        ("hdel h a", "0"),
+        ("hsetnx h a 7", "1"),
+        ("hincrby h a 7", "7"),
+        ("httl h fields 2 a b", "-2 -1"),
+        ("hgetdel h fields 2 a b", "nil 2"),
+        ("sort ids by w-*->a get w-*->a get w-*->b", "nil 5"),
+        ("exists w-1 all", "2"),
+    ],
+)
+def test_nobody_sees_a_field_whose_time_has_come(read: str, reply: str) -> None:
+    client = EngineClient()
+    for line in ("hset h a 1 b 2", "hexpire h 9 fields 1 a", "rpush ids 1", "hset w-1 a 4 b 5", "hexpire w-1 9 fields 1 a"):
+        run(client, line)
+    run(client, "hsetex all ex 9 fields 1 a 1")
+    client.now_ms += 9000
+    assert run(client, read) == reply
+    assert not client.failures
+
+
+def test_the_key_goes_with_its_last_field_also_where_nobody_looks() -> None:
+    client = EngineClient()
+    for line in ("hsetex seen ex 9 fields 2 a 1 b 2", "hsetex unseen ex 9 fields 2 a 1 b 2", "hsetex later ex 10 fields 1 a 1"):
+        run(client, line)
+    client.now_ms += 9000
+    assert run(client, "hget seen a") == "nil"
+    assert run(client, "exists seen") == "0"
+    client.keyspace.tend(lambda: False)
+    assert run(client, "keys *") == "later"
+
+
+def test_a_hash_in_which_nothing_expires_any_more_is_as_any_other() -> None:
+    client = EngineClient()
+    run(client, HASH)
+    run(client, "hexpire h 9 fields 2 a b")
+    assert run(client, "object encoding h") == "listpackex"
+    run(client, "hpersist h fields 1 a")
+    run(client, "hdel h b")
+    assert run(client, "object encoding h") == "listpack"
+
+
+def test_a_dump_holds_the_deadlines_and_is_that_of_redis() -> None:
+    client = EngineClient()
+    for line in ("hset h a 1 b 2", "hpexpireat h 1800000100000 fields 1 a"):
+        run(client, line)
+    dump = client.run("dump", "h")
+    payload = dump[dump.index(b"\n") + 1 : -2]
+    # RDB_TYPE_HASH_METADATA: the first deadline; how many fields; of each one more than its deadline is behind the first, or 0.
+    assert payload[:-10] == b"\x18" + (1800000100000).to_bytes(8, "little") + b"\x02" + b"\x01\x01a\x011" + b"\x00\x01b\x012"
+    assert client.run("restore", "g", 0, payload) == b"+OK\r\n"
+    assert run(client, "hpexpiretime g fields 2 a b") == "1800000100000 -1"
+    # RDB_TYPE_HASH_LISTPACK_EX, as Redis 7.4 dumps a small one: `hset h a 1 b 2`, `hpexpireat h 1800000100000 fields 1 a`.
+    from hypercache.resp.commands.keys.dump import crc64
+    from hypercache.values.listpack import listpack
+
+    packed = listpack([b"a", 1, 1800000100000, b"b", 2, 0])
+    payload = b"\x19" + (1800000100000).to_bytes(8, "little") + bytes((len(packed),)) + packed + b"\x0c\x00"
+    assert client.run("restore", "l", 0, payload + crc64(payload).to_bytes(8, "little")) == b"+OK\r\n"
+    assert run(client, "hpexpiretime l fields 2 a b") == "1800000100000 -1"
+
+
+@pytest.mark.parametrize(
+    ("commands", "events"),
+    [
+        ("hset h a 1; hexpire h 9 fields 1 a; hpersist h fields 1 a; hpersist h fields 1 a", "hset hexpire hpersist"),
+        ("hset h a 1 b 2; hexpire h 0 fields 1 a; hexpire h 9 xx fields 1 b; hexpire h 0 fields 1 b", "hset hdel hdel del"),
+        ("hsetex h ex 9 fields 1 a 1; hsetex h px 0 fields 1 a 1", "hset hexpire hset hdel del"),
+        ("hset h a 1 b 2; hgetex h fields 1 a; hgetex h ex 9 fields 1 a; hgetex h persist fields 1 a", "hset hexpire hpersist"),
+        ("hset h a 1 b 2; hgetex h px 0 fields 1 a; hgetdel h fields 1 x; hgetdel h fields 1 b", "hset hdel hdel del"),
+        ("hsetex h ex 9 fields 2 a 1 b 2; hset h c 3; wait; hmget h a b", "hset hexpire hset hexpired"),
+        ("hsetex h ex 9 fields 2 a 1 b 2; wait; hget h a", "hset hexpire hexpired del"),
+        ("hsetex h ex 9 fields 2 a 1 b 2; wait; tend", "hset hexpire hexpired del"),
+        ("hsetex h ex 9 fields 1 a 1; hset h b 2; wait; hgetdel h fields 2 a b", "hset hexpire hset hexpired hdel del"),
+        ("hsetex h ex 9 fields 1 a 1; hdel h a; wait; tend", "hset hexpire hdel del"),
+        ("hset h f 1 g 2; hexpire h 9 fields 1 f; wait; hsetex h fxx px 10 fields 1 f v", "hset hexpire hexpired"),
+    ],
+)
+def test_each_event_is_told_as_redis_tells_it(commands: str, events: str) -> None:
+    listener = Listener("AK")
+    for line in commands.split("; "):
+        if line == "wait":
+            listener.now_ms += 9000
+            listener.keyspace.advance(listener.now_ms)
+        elif line == "tend":
+            listener.keyspace.tend(lambda: False)
+        else:
+            listener.run(*line.split())
+    assert [event for _, event in listener.heard] == events.split()
+
+
+@pytest.mark.parametrize("line", ["hexpire h 9 fields 1 a", "hsetex h fields 1 a 1", "hgetdel h fields 1 a"])
+def test_what_another_member_would_not_know_is_refused(line: str) -> None:
+    client = EngineClient()
+    run(client, HASH)
+    client.server.all_can = lambda name: name != "FIELDS"
+    assert run(client, line) == f"-ERR '{line.split()[0]}' runs when all nodes of the cluster have this version"
+    assert run(client, "httl h fields 1 a") == "-1"

@@ -1,0 +1,38 @@
+"""The commands of every type answer, and leave behind, what the real redis-server does, byte for byte."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.resp.commands.types.test_strings_against_redis import Pair
+from tests.resp.families import FAMILIES
+
+if TYPE_CHECKING:
+    from tests.resp.families.family import Family
+
+STATES = [(name, state) for name, family in FAMILIES.items() for state in family.states]
+
+
+def shown(family: Family, args: list[bytes], reply: bytes) -> bytes | list[bytes]:
+    """Return a reply as it is compared."""
+    return sorted(reply.split(b"\r\n")) if args[0].lower() in family.unordered else reply
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+@pytest.mark.parametrize(("name", "state"), STATES)
+def test_every_command_in_every_state_answers_as_redis_does(redis_port: int, name: str, state: str, resp: int) -> None:
+    family = FAMILIES[name]
+    reads = [read.encode().split() for read in family.reads]
+    pair = Pair(redis_port, resp)
+    differences = []
+    for args in family.requests():
+        before = [[b"flushall"], *family.preparations(state)]
+        for each, expected, got in pair.all([*before, args, *reads])[len(before) :]:
+            if shown(family, each, expected) != shown(family, each, got):
+                differences.append(f"{args} → {each}: {got!r} is not {expected!r}")
+                break
+    pair.redis.close()
+    assert not differences, "\n".join(differences)
+    assert not pair.ours.failures

@@ -1,0 +1,68 @@
+"""Commands on a key that holds another type than theirs, and those that ask of the type."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.resp.commands.cluster.near_get import near_get
+from tests.resp.exchange import EngineClient
+from tests.routing.routes import Net
+from tests.store.counters import Counter
+
+WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
+
+
+def holding(client: EngineClient, key: bytes, most: int = 3, count: int = 1) -> Counter:
+    """Have a key hold a counter."""
+    counter = Counter(most, count)
+    client.session.store.put(key, counter)  # type: ignore[arg-type]
+    # So that GET runs as any other command does.
+    client.session.no_touch = True
+    return counter
+
+
+def test_its_type_says_what_it_is_called_how_it_is_encoded_and_what_it_takes() -> None:
+    client = EngineClient()
+    holding(client, b"K")
+    assert client.run("type", "K") == b"+counter\r\n"
+    assert client.run("object", "encoding", "K") == b"$7\r\nbounded\r\n"
+    assert 100 < int(client.run("memory", "usage", "K")[1:]) < 200
+
+
+def test_a_copy_is_a_value_of_its_own_and_a_rename_keeps_the_value() -> None:
+    client = EngineClient()
+    counter = holding(client, b"K")
+    assert client.run("copy", "K", "L") == b":1\r\n"
+    assert client.run("rename", "K", "M") == b"+OK\r\n"
+    counter.step()
+    held: list[object] = [client.session.store.peek(key) for key in (b"L", b"M", b"K")]
+    assert held == [Counter(3, 1), Counter(3, 2), None]
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_scan_returns_the_keys_of_a_type(nodes: int) -> None:
+    net = Net(nodes)
+    client = net.nodes[1].client()
+    for number, node in net.nodes.items():
+        client.run("set", net.key_of(number), "v")
+        node.store.put(net.key_of(number, prefix="count"), Counter(3))
+
+    def scanned(*kind: str) -> int:
+        cursor, found = b"0", 0
+        while True:
+            words = client.run("scan", cursor, "count", 10000, *kind).split(b"\r\n")
+            cursor, found = words[2], found + int(words[3][1:])
+            if cursor == b"0":
+                return found
+
+    assert scanned() == 2 * nodes
+    assert scanned("type", "Counter") == scanned("type", "string") == nodes
+    assert scanned("type", "list") == 0
+
+
+def test_a_near_cache_is_told_so_too() -> None:
+    client = EngineClient()
+    client.server.table = client.server.table.extended([near_get])
+    client.connect()
+    holding(client, b"K")
+    assert client.run("hypercache.near|get", "get", "K") == WRONG_TYPE

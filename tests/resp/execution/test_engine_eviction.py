@@ -1,0 +1,165 @@
+"""Under a bound on memory each policy keeps its promises, whichever engine writes."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from hypercache.core import COMPILED
+from hypercache.slots import SLOTS, slot_of
+from hypercache.store.eviction import EvictionPolicy, built_in_policies
+from tests.resp.exchange import EngineClient
+from tests.resp.execution.test_engine_parity import PythonClient
+
+STEPS_COUNT = 1500
+BOUND_BYTES = 60_000
+VALUE_MAX_BYTES = 3000
+SLACK_BYTES = VALUE_MAX_BYTES + 10_000
+"""What one write may take: the record, and what leads to it."""
+
+MOST_GO_COUNT = 30
+
+
+@pytest.mark.parametrize("kind", [EngineClient, PythonClient])
+@pytest.mark.parametrize("policy", built_in_policies().values(), ids=lambda policy: policy.name)
+def test_memory_stays_in_its_bound_and_only_what_may_go_does(kind: type[EngineClient], policy: EvictionPolicy) -> None:
+    client = kind()
+    rng = random.Random(1)
+    client.keyspace.policy = policy
+    bound = client.keyspace.maxmemory = client.keyspace.used_bytes() + BOUND_BYTES
+    written: dict[bytes, bytes] = {}
+    expiring: set[bytes] = set()
+    refused = gone = 0
+    for _ in range(STEPS_COUNT):
+        client.now_ms += rng.randrange(100)
+        key = b"%d" % rng.randrange(60)
+        if rng.random() < 0.5:
+            held = client.run("get", key)
+            value = written.get(key)
+            assert held in (b"$-1\r\n", b"" if value is None else b"$%d\r\n%b\r\n" % (len(value), value))
+            if value is not None and held == b"$-1\r\n":
+                gone += 1
+                assert policy.evicts
+                assert key in expiring or not policy.volatile_only
+                del written[key]
+            continue
+        value = rng.randbytes(rng.randrange(VALUE_MAX_BYTES))
+        expires = rng.random() < 0.5
+        options = ("px", 10_000_000) if expires else ()
+        if client.run("set", key, value, *options) == b"+OK\r\n":
+            written[key] = value
+            (expiring.add if expires else expiring.discard)(key)
+            assert client.keyspace.used_bytes() <= bound + SLACK_BYTES
+        else:
+            refused += 1
+            assert client.keyspace.used_bytes() > bound
+            assert not policy.evicts or (policy.volatile_only and not client.session.store.volatile)
+    assert bool(refused) != bool(gone) or policy.volatile_only
+    assert not client.failures
+
+
+def noting(client: EngineClient, journal: str) -> None:
+    """Have the stores note their changes: for nobody, for this node's disk, or for other nodes."""
+    if journal != "none":
+        client.keyspace.start_journals(lambda _: None)
+    client.keyspace.alone = journal != "for others"
+
+
+@pytest.mark.skipif(not COMPILED, reason="in Python a millisecond of the clock bounds that")
+@pytest.mark.parametrize("journal", ["none", "for the disk", "for others"])
+def test_no_write_waits_for_a_bound_that_was_lowered(journal: str) -> None:
+    client = EngineClient()
+    noting(client, journal)
+    client.keyspace.policy = built_in_policies()["lru"]
+    for number in range(2000):
+        client.run("set", number, bytes(100))
+    client.keyspace.maxmemory = client.keyspace.used_bytes() // 2
+    used = client.keyspace.used_bytes()
+    if journal == "for others":
+        # Until tombstones have their share of the memory, each eviction adds one that may be larger than the record.
+        used += used // 3
+    for number in range(2000):
+        before = len(client.session.store)
+        assert client.run("set", f"new {number}", bytes(100)) == b"+OK\r\n"
+        assert len(client.session.store) >= before - MOST_GO_COUNT
+        assert client.keyspace.used_bytes() <= used
+    assert client.keyspace.used_bytes() <= client.keyspace.maxmemory + SLACK_BYTES
+
+
+@pytest.mark.parametrize("kind", [EngineClient, PythonClient])
+@pytest.mark.parametrize("journal", ["for the disk", "for others"])
+def test_what_is_evicted_or_expired_is_noted_for_who_must_hear_of_it(kind: type[EngineClient], journal: str) -> None:
+    client = kind()
+    noting(client, journal)
+    client.keyspace.policy = built_in_policies()["lru"]
+    store = client.session.store
+    # Only what this node is the primary of goes.
+    owned = store.owned = bytearray(slot % 2 for slot in range(SLOTS))
+    tags = [b"{%d}" % number for number in range(16)]
+    first = [tag + b"%d" % number for number in range(30) for tag in tags]
+    second = [tag + b"new %d" % number for number in range(8) for tag in tags if owned[slot_of(tag)]]
+    # Values are longer than what is remembered of them: else none of that would stay for long.
+    for key in first:
+        client.run("set", key, bytes(600), "px", 1000 if key.endswith(b"9") else 100_000)
+    client.now_ms += 1000
+    client.keyspace.maxmemory = client.keyspace.used_bytes()
+    assert store.dirty is not None
+    store.dirty.clear()
+    before = {key: store.table.record(key) for key in first}
+    for key in second:
+        assert client.run("set", key, bytes(600)) == b"+OK\r\n"
+    gone = {key for key in before if store.table.record(key) is None}
+    assert all(owned[slot_of(key)] for key in gone)
+    expired = {key for key in gone if before[key][1] <= client.now_ms}
+    assert 0 < len(expired) < len(gone)
+    assert {key for key in gone if key in store.dirty} == gone - expired
+    for key in gone:
+        stamp = store.tombstone(key)
+        assert stamp == 0 if journal == "for the disk" else stamp == before[key][2] if key in expired else stamp > before[key][2]
+
+
+@pytest.mark.parametrize("kind", [EngineClient, PythonClient])
+@pytest.mark.parametrize("policy", ["lru", "lfu"])
+def test_keys_in_use_outlive_others(kind: type[EngineClient], policy: str) -> None:
+    client = kind()
+    client.keyspace.policy = built_in_policies()[policy]
+    for number in range(2000):
+        client.run("set", number, bytes(100))
+    for _ in range(30):
+        client.now_ms += 1000
+        for number in range(200):
+            client.run("get", number)
+    client.keyspace.maxmemory = client.keyspace.used_bytes()
+    for number in range(1000):
+        client.run("set", f"new {number}", bytes(100))
+    held = client.session.store
+    assert held.evicted > 900
+    assert sum(held.contains(b"%d" % number) for number in range(200)) >= 180
+
+
+def forgotten_that_stay(tag: str) -> int:
+    """Return how many of twenty keys that nobody has read stay while as many of a thousand as there are samples in them go."""
+    client = EngineClient()
+    client.keyspace.policy = built_in_policies()["lru"]
+    for number in range(1000):
+        client.run("set", f"{number}{tag}", bytes(100))
+    client.now_ms += 1000
+    forgotten = range(0, 1000, 50)
+    for number in set(range(1000)).difference(forgotten):
+        client.run("get", f"{number}{tag}")
+    client.keyspace.maxmemory = client.keyspace.used_bytes()
+    samples = client.keyspace.samples
+    written = 0
+    while client.session.store.evicted < 1000 // samples + samples:
+        client.run("set", f"new {written}{tag}", bytes(100))
+        written += 1
+    return sum(client.session.store.contains(b"%d%b" % (number, tag.encode())) for number in forgotten)
+
+
+@pytest.mark.skipif(not COMPILED, reason="in Python each sample is drawn anew")
+@pytest.mark.parametrize("tag", ["", "{tag}"])
+def test_each_key_is_weighed_before_any_is_again(tag: str) -> None:
+    # Of two that are weighed together one stays, and one may pass as others go: two on the average, by chance seven. Where keys lie
+    # is another matter in each process.
+    assert sum(forgotten_that_stay(f"{tag}{round_}") for round_ in range(8)) <= 8 * 4

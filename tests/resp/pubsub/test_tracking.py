@@ -1,0 +1,288 @@
+"""Client-side caching: who has read a key is told once that it changes, and nobody else pays for that."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.changes.dispatcher import Changes
+from hypercache.replication.tracking import Tracked
+from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.replies import NIL3, OK, bulk, integer
+from tests.resp.exchange import EngineClient, request
+
+
+class Client:
+    """One client of the node; what it is sent unasked is kept apart from its replies."""
+
+    def __init__(self, node: Node, number: int, resp: int) -> None:
+        self.node = node
+        self.session = Session(number, node.door.keyspace, node.door.server, node.door.now_ms)
+        self.session.resp = resp
+        self.session.push = self._push
+        self.engine = engine_for(self.session, node.door.server.table, RequestParser())
+        self._pushed: list[bytes] = []
+
+    def _push(self, message: bytes) -> None:
+        self._pushed.append(message)
+
+    def run(self, *args: bytes | str | int) -> bytes:
+        replies: bytes = self.engine.feed(request(*args), self.node.door.now_ms)
+        self.node.changes.poke()
+        return replies
+
+    def told(self) -> bytes:
+        """Return what it is told by the end of the turn, and forget it."""
+        self.node.clock.advance(0)
+        self.node.clock.advance(0)
+        told, self._pushed = b"".join(self._pushed), []
+        return told
+
+    def kill(self) -> None:
+        self.session.closing = True
+
+
+class Node:
+    """A node by itself, with some clients."""
+
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.door = EngineClient()
+        self.changes = Changes(self.door.keyspace, self.clock)
+        self.trackers = self.door.server.trackers
+        self.trackers.clock = self.clock
+        Tracked(self.trackers, self.changes)
+        self.clients: list[Client] = []
+        self.door.server.clients = self.clients  # type: ignore[assignment]
+
+    def client(self, *options: str | int, resp: int = 3) -> Client:
+        """Return a new client; one that tracks keys where there are options."""
+        client = Client(self, len(self.clients) + 1, resp)
+        self.clients.append(client)
+        if options:
+            assert client.run("CLIENT", "TRACKING", *options) == OK
+        return client
+
+    def expire(self) -> None:
+        """Let a second go by, and what is due expire."""
+        self.door.now_ms += 1000
+        self.door.keyspace.advance(self.door.now_ms)
+        self.door.keyspace.tend(lambda: False)
+        self.changes.poke()
+
+
+def invalid(*keys: str) -> bytes:
+    return b">2\r\n" + bulk(b"invalidate") + b"*%d\r\n" % len(keys) + b"".join([bulk(key.encode()) for key in keys])
+
+
+CHANGES: dict[str, list[tuple[Any, ...]]] = {
+    "set": [("SET", "k", 2)],
+    "deleted": [("DEL", "k")],
+    "given a deadline": [("PEXPIRE", "k", 5000)],
+    "renamed": [("RENAME", "k", "other")],
+    "changed by a script": [("EVAL", "return redis.call('incr', KEYS[1])", 1, "k")],
+    "changed in a transaction": [("MULTI",), ("INCR", "k"), ("EXEC",)],
+}
+
+
+@pytest.mark.parametrize("commands", CHANGES.values(), ids=CHANGES)
+def test_who_has_read_a_key_is_told_once_that_it_changes(commands: list[tuple[Any, ...]]) -> None:
+    node = Node()
+    reader, writer = node.client("ON"), node.client()
+    writer.run("SET", "k", 1)
+    assert reader.run("GET", "k") == bulk(b"1")
+    assert reader.told() == b""
+    for told in (invalid("k"), b""):
+        for command in commands:
+            assert not writer.run(*command).startswith(b"-")
+        assert reader.told() == told
+        writer.run("SET", "k", 1)
+        assert reader.told() == b""
+
+
+def test_a_key_that_is_written_before_it_is_read_is_no_change() -> None:
+    node = Node()
+    reader, writer = node.client("ON"), node.client()
+    # All within one turn of the reactor.
+    writer.run("SET", "k", 1)
+    reader.run("GET", "k")
+    assert reader.told() == b""
+
+
+@pytest.mark.parametrize("options", [(), ("BCAST",), ("BCAST", "NOLOOP")])
+@pytest.mark.parametrize("by_a_read", [False, True])
+def test_a_key_that_expires_has_changed(options: tuple[str, ...], by_a_read: bool) -> None:
+    node = Node()
+    reader, other = node.client("ON", *options), node.client()
+    reader.run("SET", "k", 1, "PX", 500)
+    reader.run("GET", "k")
+    reader.told()
+    if by_a_read:
+        node.door.now_ms += 1000
+        other.run("GET", "k")
+    else:
+        node.expire()
+    assert reader.told() == invalid("k")
+
+
+def test_a_key_that_is_evicted_has_changed() -> None:
+    node = Node()
+    reader, writer = node.client("ON"), node.client()
+    writer.run("SET", "k", 1)
+    reader.run("GET", "k")
+    assert node.door.keyspace.by_name("default").evict_among(b"\1" * 16384, 1) == 0  # type: ignore[union-attr]
+    from hypercache.store import built_in_policies
+
+    node.door.keyspace.policy = built_in_policies()["random"]
+    node.door.keyspace.maxmemory = 1
+    writer.run("SET", "other", "x")
+    assert invalid("k") in reader.told()
+
+
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
+def test_a_flush_is_told_as_all_keys(command: str) -> None:
+    node = Node()
+    reader, lister, writer = node.client("ON"), node.client("ON", "BCAST"), node.client()
+    reader.run("GET", "k")
+    writer.run(command)
+    assert reader.told() == lister.told() == b">2\r\n" + bulk(b"invalidate") + NIL3
+    assert node.trackers.figures()["tracking_total_keys"] == 0
+
+
+def test_prefixes_hear_of_all_keys_that_begin_so_once_a_turn() -> None:
+    node = Node()
+    listener, writer = node.client("ON", "BCAST", "PREFIX", "a:", "PREFIX", "b:"), node.client()
+    writer.run("MSET", "a:1", 1, "b:1", 1, "c:1", 1, "a:2", 1)
+    writer.run("SET", "a:1", 2)
+    assert listener.told() == invalid("a:1", "a:2") + invalid("b:1")
+    assert node.trackers.figures() == {"tracking_total_keys": 0, "tracking_total_items": 0, "tracking_total_prefixes": 2}
+
+
+@pytest.mark.parametrize("mode", [(), ("BCAST",)])
+def test_noloop_leaves_out_what_the_client_itself_has_changed_and_nothing_else(mode: tuple[str, ...]) -> None:
+    node = Node()
+    client, other = node.client("ON", "NOLOOP", *mode), node.client()
+    for key in ("own", "both"):
+        client.run("GET", key)
+    client.run("SET", "own", 1)
+    other.run("SET", "both", 1)
+    assert client.told() == invalid("both")
+
+
+def test_noloop_leaves_out_no_change_of_another_that_came_just_before_the_own_one() -> None:
+    node = Node()
+    client, other = node.client("ON", "NOLOOP"), node.client()
+    client.run("GET", "k")
+    # In one turn of the reactor.
+    other.run("SET", "k", 1)
+    client.run("APPEND", "k", "x")
+    assert client.told() == invalid("k")
+
+
+def test_opted_in_reads_are_remembered_and_opted_out_ones_are_not() -> None:
+    for mode, answer, remembered in (("OPTIN", "YES", {"named"}), ("OPTOUT", "NO", {"before", "behind"})):
+        node = Node()
+        client, writer = node.client("ON", mode), node.client()
+        client.run("GET", "before")
+        assert client.run("CLIENT", "CACHING", answer) == OK
+        client.run("GET", "named")
+        client.run("GET", "behind")
+        for key in ("before", "named", "behind"):
+            writer.run("SET", key, 1)
+        told = client.told()
+        assert {key for key in ("before", "named", "behind") if invalid(key) in told} == remembered
+
+
+def test_what_is_said_before_a_transaction_holds_for_all_of_it() -> None:
+    node = Node()
+    client, writer = node.client("ON", "OPTIN"), node.client()
+    for command in (("CLIENT", "CACHING", "YES"), ("MULTI",), ("GET", "a"), ("GET", "b"), ("EXEC",), ("GET", "c")):
+        client.run(*command)
+    writer.run("MSET", "a", 1, "b", 1, "c", 1)
+    assert client.told() == invalid("a") + invalid("b")
+
+
+def test_messages_go_to_a_client_of_resp2_that_listens_to_their_channel() -> None:
+    node = Node()
+    listener, writer = node.client(resp=2), node.client()
+    client = node.client("ON", "REDIRECT", 1, resp=2)
+    client.run("GET", "k")
+    writer.run("SET", "k", 1)
+    assert listener.told() == b""
+    listener.run("SUBSCRIBE", "__redis__:invalidate")
+    client.run("GET", "k")
+    writer.run("SET", "k", 2)
+    assert listener.told() == b"*3\r\n" + bulk(b"message") + bulk(b"__redis__:invalidate") + b"*1\r\n" + bulk(b"k")
+    assert client.run("CLIENT", "GETREDIR") == integer(1)
+    assert client.told() == b""
+
+
+def test_a_client_hears_that_whoever_was_to_be_told_is_gone() -> None:
+    node = Node()
+    node.client()
+    client, writer = node.client("ON", "REDIRECT", 1), node.client()
+    client.run("GET", "k")
+    node.clients[0].kill()
+    writer.run("SET", "k", 1)
+    assert client.told() == b">2\r\n" + bulk(b"tracking-redir-broken") + integer(1)
+    assert b"broken_redirect" in client.run("CLIENT", "TRACKINGINFO")
+
+
+def test_beyond_the_bound_the_oldest_keys_are_told_as_changed() -> None:
+    node = Node()
+    client = node.client("ON")
+    node.trackers.max_keys = 2
+    for key in "abcd":
+        client.run("GET", key)
+    assert client.told() == invalid("a") + invalid("b")
+    assert node.trackers.figures()["tracking_total_keys"] == 2
+    node.trackers.max_keys = 1
+    assert client.told() == invalid("c")
+
+
+def test_nothing_is_noted_of_writes_while_nobody_tracks() -> None:
+    node = Node()
+    table = node.door.keyspace.by_name("default").table  # type: ignore[union-attr]
+    assert (table.dirty, table.lapsed) == (None, None)
+    client = node.client("ON")
+    assert (table.dirty, table.lapsed) == ({}, {})
+    client.run("GET", "k")
+    client.engine.close()
+    assert (table.dirty, table.received, table.lapsed) == (None, None, None)
+    assert node.trackers.figures()["tracking_total_keys"] == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "refusal"),
+    [
+        (("ON", "PREFIX", "a"), b"PREFIX option requires BCAST mode to be enabled"),
+        (("ON", "BCAST", "OPTIN"), b"OPTIN and OPTOUT are not compatible with BCAST"),
+        (("ON", "OPTIN", "OPTOUT"), b"You can't specify both OPTIN mode and OPTOUT mode"),
+        (("ON", "REDIRECT", 99), b"The client ID you want redirect to does not exist"),
+        (("ON", "BCAST", "PREFIX", "ab", "PREFIX", "a"), b"Prefix 'ab' overlaps with another provided prefix 'a'"),
+        (("MAYBE",), b"syntax error"),
+        (("ON", "PREFIX"), b"syntax error"),
+    ],
+)
+def test_options_that_contradict_each_other_are_refused(options: tuple[str | int, ...], refusal: bytes) -> None:
+    client = Node().client()
+    assert client.run("CLIENT", "TRACKING", *options).startswith(b"-ERR " + refusal)
+    assert client.session.tracking is None
+
+
+def test_a_change_is_told_before_the_reply_to_what_comes_after_it() -> None:
+    node = Node()
+    reader, writer = node.client("ON"), node.client()
+    reader.run("MGET", "k", "l")
+    # All within one turn of the reactor. Else a reader would see the later of two changes, and take what it has of the earlier one
+    # for good.
+    writer.run("SET", "k", 1)
+    writer.run("SET", "other", 2)
+    replies, push = [], reader.session.push
+    reader.session.push = lambda message: replies.append(message) or push(message)
+    replies.append(reader.run("GET", "other"))
+    node.trackers.max_keys = 1
+    replies.append(reader.run("PING"))
+    assert replies == [invalid("k"), bulk(b"2"), invalid("l"), b"+PONG\r\n"]

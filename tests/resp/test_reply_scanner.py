@@ -1,0 +1,87 @@
+"""Where one reply ends and the next begins."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hypercache.errors import MalformedMessageError
+from hypercache.resp import replies
+from hypercache.resp.reply_scanner import are_replies, elements, reply_end, split_replies
+
+_SCALARS = st.one_of(
+    st.binary(max_size=20).map(replies.bulk),
+    st.integers(-(1 << 63), 1 << 63).map(replies.integer),
+    st.sampled_from(
+        [
+            replies.OK,
+            replies.nil(2),
+            replies.nil(3),
+            b"*-1\r\n",
+            b"#t\r\n",
+            b",1.5\r\n",
+            b"(123\r\n",
+            b"=7\r\ntxt:a\r\n\r\n",
+        ]
+    ),
+    st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=20).map(lambda text: replies.error(f"ERR {text}")),
+)
+REPLIES = st.recursive(
+    _SCALARS,
+    lambda inner: st.one_of(
+        st.lists(inner, max_size=4).map(replies.array),
+        st.lists(inner, max_size=4).map(lambda items: replies.set_of(3, items)),
+        st.lists(st.tuples(inner, inner), max_size=3).map(lambda pairs: replies.mapping(3, pairs)),
+        st.lists(inner, max_size=3).map(lambda items: replies.push(3, items)),
+    ),
+    max_leaves=12,
+)
+
+
+@given(st.lists(REPLIES, min_size=1, max_size=8))
+def test_replies_are_split_where_they_were_joined(each: list[bytes]) -> None:
+    assert split_replies(b"".join(each), len(each)) == each
+
+
+@given(st.lists(st.binary(max_size=1100), min_size=1, max_size=8), st.integers(-3, 0))
+def test_short_strings_are_told_from_what_is_cut_short_or_counted_wrongly(values: list[bytes], cut: int) -> None:
+    each = [replies.bulk(value) for value in values]
+    data = b"".join(each)
+    assert split_replies(data, len(each)) == each
+    assert are_replies(data, len(each))
+    assert not are_replies(data, len(each) + 1)
+    assert not are_replies(data, len(each) - 1)
+    assert are_replies(data[: len(data) + cut], len(each)) is (cut == 0)
+
+
+@given(st.lists(REPLIES, max_size=8))
+def test_the_elements_of_an_array_are_what_it_was_made_of(each: list[bytes]) -> None:
+    assert elements(replies.array(each)) == each
+
+
+@given(REPLIES, st.data())
+def test_a_reply_that_is_cut_short_is_refused(reply: bytes, data: st.DataObject) -> None:
+    cut = data.draw(st.integers(0, len(reply) - 1))
+    with pytest.raises(MalformedMessageError):
+        split_replies(reply[:cut], 1)
+
+
+@given(st.binary(max_size=64), st.integers(1, 4))
+def test_hostile_bytes_are_refused_or_split_and_never_anything_else(data: bytes, count: int) -> None:
+    try:
+        found = split_replies(data, count)
+    except MalformedMessageError:
+        return
+    assert b"".join(found) == data
+
+
+def test_what_follows_the_replies_is_refused() -> None:
+    for count in (1, 2):
+        with pytest.raises(MalformedMessageError):
+            split_replies(replies.OK * count + b"+", count)
+
+
+def test_a_map_with_attributes_counts_both() -> None:
+    reply = b"|1\r\n+a\r\n+b\r\n%1\r\n+c\r\n:1\r\n"
+    assert reply_end(reply, 0) == len(reply)

@@ -1,0 +1,41 @@
+"""What a node does with what all agree on, in its order."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+from twisted.internet.testing import MemoryReactorClock
+
+from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
+from hypercache.config import load_settings
+from hypercache.persistence.identity import Identity
+from hypercache.roles.wiring.consensus import Agreement
+from hypercache.store import Keyspace, built_in_policies
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def test_who_hears_of_a_ring_finds_the_stores_that_were_agreed_on_with_it(tmp_path: Path) -> None:
+    rng = random.Random(1)
+    identity = Identity(tmp_path, rng)
+    keyspace = Keyspace(origin=identity.node_id, rng=rng)
+    agreement = Agreement(
+        load_settings(overrides=[f"node.data_dir={tmp_path}"]),
+        identity,
+        keyspace,
+        built_in_policies(),
+        {},
+        reactor=MemoryReactorClock(),
+        rng=rng,
+        report_failure=lambda _, failure: None,
+        failed=lambda error: None,
+    )
+    found: list[bool] = []
+    agreement.applied = lambda state: found.append("books" in keyspace.stores)
+    # A snapshot tells of both at once.
+    agreement._agreed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
+    agreement.stop()
+    identity.close()
+    assert found == [True]

@@ -1,0 +1,154 @@
+"""A program's own messages over the protocol between nodes."""
+
+from __future__ import annotations
+
+import socket
+import time
+from typing import ClassVar
+
+import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from hypercache import Message, connect, listen
+from hypercache.errors import AuthenticationError, ConfigurationError, HyperCacheError, LinkLostError, RefusedError
+from hypercache.net.auth.keyfile import add_key
+from hypercache.net.streams.stream import FINISHED
+from hypercache.wire.kinds import Part, blob, length, u16
+from tests.certificates import TestAuthority
+from tests.net.auth.handshakes import CLUSTER, key
+
+
+class Add(Message, frozen=True):
+    TYPE: ClassVar[int] = 0x90
+    ANSWER: ClassVar[int] = 0x91
+    PARTS: ClassVar[tuple[Part, ...]] = (u16("one"), u16("other"))
+    one: int
+    other: int
+
+
+class Sum(Message, frozen=True):
+    TYPE: ClassVar[int] = 0x91
+    PARTS: ClassVar[tuple[Part, ...]] = (length("text", 4), blob("text"))
+    text: bytes
+
+
+def add(context, message):
+    return Sum(b"%d" % (message.one + message.other))
+
+
+async def add_later(context, message):
+    await deferLater(reactor, 0.01)
+    return add(context, message)
+
+
+@pytest.fixture
+def serve():
+    ports = []
+
+    async def serve(handle, **settings):
+        ports.append(await listen("127.0.0.1:0", [Add, Sum], {Add: handle}, settings))
+        return ports[-1]
+
+    yield serve
+    for port in ports:
+        pytest_twisted.blockon(port.stop())
+
+
+@pytest.mark.parametrize("handle", [add, add_later])
+@pytest_twisted.ensureDeferred
+async def test_requests_are_answered_by_functions_and_by_coroutines(serve, handle):
+    port = await serve(handle)
+    link = await connect(port.address, [Add, Sum])
+    assert await link.request(Add(1, 2)) == Sum(b"3")
+    link.retire("done")
+    await link.when_lost()
+    with pytest.raises(LinkLostError):
+        await link.request(Add(1, 2))
+
+
+@pytest_twisted.ensureDeferred
+async def test_either_side_may_ask(serve):
+    async def ask_back(context, message):
+        answer = await context.link.request(Add(message.one, 10))
+        return Sum(answer.text + b"!")
+
+    port = await serve(ask_back)
+    link = await connect(port.address, [Add, Sum], {Add: add})
+    assert await link.request(Add(5, 0)) == Sum(b"15!")
+
+
+@pytest_twisted.ensureDeferred
+async def test_what_a_handler_raises_is_a_refusal_and_the_link_goes_on(serve):
+    port = await serve(lambda context, message: add(context, message) if message.one else 1 / 0)
+    link = await connect(port.address, [Add, Sum])
+    with pytest.raises(RefusedError):
+        await link.request(Add(0, 1))
+    assert await link.request(Add(1, 1)) == Sum(b"2")
+
+
+@pytest_twisted.ensureDeferred
+async def test_only_who_has_the_key_is_linked_and_frames_are_signed(serve, tmp_path):
+    now = time.time()
+    for name in ("own", "other"):
+        add_key(tmp_path / name, key(valid_from=now - 100, valid_to=now + 1000, seed=len(name)))
+    keys = {name: {"security.auth": "hmac", "security.key_file": tmp_path / name} for name in ("own", "other")}
+    port = await serve(add, **keys["own"])
+    link = await connect(port.address, [Add, Sum], settings=keys["own"])
+    assert await link.request(Add(1, 2)) == Sum(b"3")
+    assert link.key_id == "main"
+    with pytest.raises(AuthenticationError):
+        await connect(port.address, [Add, Sum], settings=keys["other"])
+    with pytest.raises(HyperCacheError):
+        # Who asks for no proof has a link until the other side hears that it has no key.
+        await (await connect(port.address, [Add, Sum])).request(Add(1, 2))
+
+
+@pytest_twisted.ensureDeferred
+async def test_links_run_over_tls(serve, tmp_path):
+    authority = TestAuthority(tmp_path)
+
+    def secured(node_id):
+        files = authority.node(node_id)
+        return {
+            "node.id": node_id,
+            "cluster.id": CLUSTER,
+            "cluster_tls.certificate": files.certificate,
+            "cluster_tls.key": files.key,
+            "cluster_tls.ca": files.ca,
+        }
+
+    port = await serve(add, **secured(1))
+    link = await connect(port.address, [Add, Sum], settings=secured(2))
+    assert link.secure
+    assert await link.request(Add(1, 2)) == Sum(b"3")
+
+
+@pytest_twisted.ensureDeferred
+async def test_streams_carry_long_transfers(serve):
+    parts, whole = [], Deferred()
+
+    def take(context, message):
+        parts.append(message.one)
+        context.stream.on_end = whole.callback
+
+    port = await serve(take)
+    link = await connect(port.address, [Add, Sum])
+    stream = link.open_stream()
+    for number in range(50):
+        link.send_on(stream, Add(number, 0))
+    stream.finish()
+    assert await whole == FINISHED
+    assert parts == list(range(50))
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_place_that_cannot_be_had_is_named():
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ConfigurationError, match="cannot listen on"):
+        await listen(f"127.0.0.1:{taken.getsockname()[1]}", [Add, Sum], {Add: add})
+    with pytest.raises(ConfigurationError, match="without any protection"):
+        await listen("0.0.0.0:0", [Add, Sum], {Add: add})
+    with pytest.raises(ConfigurationError, match="unknown setting cluster"):
+        await listen("127.0.0.1:0", [Add, Sum], {Add: add}, {"cluster.silense": 3})

@@ -1,0 +1,136 @@
+"""What a node is started on that was kept before: nothing of it is passed over in silence, or founded anew."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.testing import MemoryReactorClock
+
+from hypercache.config import load_settings
+from hypercache.errors import ConfigurationError, LogDamagedError
+from hypercache.persistence.disk import DirectoryDisk
+from hypercache.persistence.identity import Identity
+from hypercache.persistence.raft.log import open_raft_storage
+from hypercache.roles.wiring.consensus import Agreement
+from hypercache.roles.wiring.persistence import require_mode
+from hypercache.store import Keyspace, built_in_policies
+from tests.persistence.raft_disk import entry, ready
+from tests.persistence.stores.nodes import StoreNode
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.mark.parametrize("kept", ["log", "snapshot"])
+@pytest.mark.parametrize("mode", ["none", "storage"])
+def test_a_mode_that_would_pass_over_what_was_kept_is_refused_with_the_way_out(tmp_path: Path, kept: str, mode: str) -> None:
+    require_mode(mode, tmp_path)
+    node = StoreNode(DirectoryDisk(tmp_path / "stores"), f"mode={kept}", "segment=4096")
+    # Nothing was kept yet.
+    require_mode(mode, tmp_path)
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.stop()
+    with pytest.raises(
+        ConfigurationError, match=rf"{tmp_path}/stores .*persistence.mode = {mode} .*persistence.mode=log.*move that"
+    ):
+        require_mode(mode, tmp_path)
+    require_mode("log", tmp_path)
+    require_mode("snapshot", tmp_path)
+    shutil.move(tmp_path / "stores", tmp_path / "away")
+    require_mode(mode, tmp_path)
+
+
+def test_what_was_taken_away_on_purpose_is_not_missed_later(tmp_path: Path) -> None:
+    node = StoreNode(DirectoryDisk(tmp_path), "mode=log", "segment=4096")
+    node.store.put(b"key", b"value")
+    node.settle()
+    node.stop()
+    for path in tmp_path.glob("*.hc"):
+        path.unlink()
+    with pytest.raises(LogDamagedError):
+        node.again("mode=log")
+    without = node.again("mode=none", boot=3)
+    without.stop()
+    assert without.again("mode=log", boot=4).held() == {}
+
+
+class Started:
+    """A node's share in what all agree on, from its start on."""
+
+    def __init__(self, directory: Path, *settings: str) -> None:
+        rng = random.Random(1)
+        self.identity = identity = Identity(directory, rng)
+        try:
+            self.agreement = Agreement(
+                load_settings(overrides=[f"node.data_dir={directory}", *settings]),
+                identity,
+                Keyspace(origin=identity.node_id, rng=rng),
+                built_in_policies(),
+                {},
+                reactor=MemoryReactorClock(),
+                rng=rng,
+                report_failure=lambda _, failure: None,
+                failed=lambda error: None,
+            )
+        except Exception:
+            identity.close()
+            raise
+
+    def stop(self) -> None:
+        self.agreement.stop()
+        self.identity.close()
+
+
+def begun(directory: Path, *, clustered: bool = False) -> Any:
+    """Have a node found its cluster; return its id and the cluster's."""
+    node = Started(directory)
+    if clustered:
+        node.identity.note_members()
+    node.stop()
+    return node.identity.node_id, node.identity.cluster_id
+
+
+@pytest.mark.parametrize("gone", ["raft", "raft/snapshot-0-0.hc", "raft/log-0000000001.hc"])
+@pytest.mark.parametrize("clustered", [False, True])
+def test_a_log_of_the_cluster_that_is_gone_or_not_whole_is_refused_by_name(tmp_path: Path, gone: str, clustered: bool) -> None:
+    begun(tmp_path, clustered=clustered)
+    path = tmp_path / gone
+    if path.is_dir():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
+    if clustered and gone == "raft":
+        with pytest.raises(ConfigurationError, match="its log is gone; give --join"):
+            Started(tmp_path)
+        return
+    way = "let it join anew" if clustered else f"remove {tmp_path}/raft.json"
+    with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{way}"):
+        Started(tmp_path)
+
+
+def test_a_node_alone_goes_on_without_what_is_gone_where_it_is_told_to(tmp_path: Path, log_lines: list[str]) -> None:
+    who = node_id, cluster_id = begun(tmp_path)
+    storage, _ = open_raft_storage(DirectoryDisk(tmp_path / "raft"), cluster_id, node_id)
+    storage.write([ready(1, entry(1, "x"), state=(1, node_id, 0))])
+    storage.close()
+    (tmp_path / "raft/snapshot-0-0.hc").unlink()
+    (tmp_path / "raft.json").unlink()
+    assert begun(tmp_path) == who
+    assert (tmp_path / "raft/snapshot-0-0.hc").exists()
+    assert [line for line in log_lines if "made anew" in line]
+    shutil.rmtree(tmp_path / "raft")
+    (tmp_path / "raft.json").unlink()
+    assert begun(tmp_path) == who
+
+
+def test_a_member_that_lost_its_log_joins_anew_and_says_so(tmp_path: Path, log_lines: list[str]) -> None:
+    begun(tmp_path, clustered=True)
+    shutil.rmtree(tmp_path / "raft")
+    node = Started(tmp_path, "cluster.join=127.0.0.1:1")
+    assert (node.identity.cluster_id, node.identity.expected_cluster != 0) == (0, True)
+    assert [line for line in log_lines if f"{tmp_path}/raft is empty" in line]
+    node.stop()

@@ -1,0 +1,95 @@
+"""What a node asks of its process."""
+
+from __future__ import annotations
+
+import gc
+import platform
+import signal
+import subprocess
+import sys
+import time
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.epollreactor import EPollReactor
+from twisted.logger import LogLevel, capturedLogs
+
+from hypercache.roles.process import tuning
+from hypercache.roles.process.tuning import garbage_left, make_time_steady, stop_once
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@pytest.fixture
+def reactor() -> Iterator[EPollReactor]:
+    reactor = EPollReactor()
+    yield reactor
+    reactor.removeAll()
+
+
+def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
+    reactor: EPollReactor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clocks = {"wall": 1_800_000_000.0, "boot": 50.0}
+    monkeypatch.setattr(tuning, "COMPILED", False)
+    monkeypatch.setattr(time, "time", lambda: clocks["wall"])
+    monkeypatch.setattr(time, "clock_gettime", lambda clock: clocks["boot"])
+    monkeypatch.setattr(reactor, "seconds", time.time)
+    fired: list[str] = []
+    reactor.callLater(2, fired.append, "scheduled before")
+    make_time_steady(reactor)
+    reactor.callLater(1, fired.append, "a second")
+    for step in (-86_400, 2 * 86_400):
+        clocks["wall"] += step
+        reactor.runUntilCurrent()
+        assert not fired
+    clocks["boot"] += 1.5
+    reactor.runUntilCurrent()
+    assert fired == ["a second"]
+    clocks["boot"] += 1
+    reactor.runUntilCurrent()
+    assert fired == ["a second", "scheduled before"]
+
+
+def test_the_steady_time_goes_on_from_the_reactor_s_by_the_time_since_the_boot(reactor: EPollReactor) -> None:
+    reactor.seconds = lambda: 1000.0  # type: ignore[method-assign]
+    before = time.clock_gettime(time.CLOCK_BOOTTIME)
+    make_time_steady(reactor)
+    first, second = reactor.seconds(), reactor.seconds()
+    assert 1000.0 < first <= second <= 1000.0 + time.clock_gettime(time.CLOCK_BOOTTIME) - before
+
+
+def test_another_signal_while_it_stops_is_no_error(reactor: EPollReactor) -> None:
+    stop_once(reactor)
+    reactor.callWhenRunning(reactor.sigInt, signal.SIGINT)
+    reactor.callWhenRunning(reactor.sigTerm, signal.SIGTERM)
+    with capturedLogs() as events:
+        reactor.run(installSignalHandlers=False)
+    assert [event for event in events if event["log_level"] > LogLevel.warn] == []
+
+
+def test_garbage_is_collected_again_once_everything_is_imported() -> None:
+    with pytest.raises(SystemExit), garbage_left():
+        assert not gc.isenabled()
+        raise SystemExit
+    assert gc.isenabled()
+
+
+FAULTS_OF_COPIES = """
+import resource, sys
+from hypercache.roles.process.tuning import keep_free_memory
+if sys.argv[1] == "keeps":
+    keep_free_memory()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(20):
+    copies = [b"v" * 1_000_000 for _ in range(6)]
+    del copies
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="it is about glibc's allocator")
+def test_copies_of_long_values_take_the_memory_of_those_before() -> None:
+    keeps, plain = (int(subprocess.check_output([sys.executable, "-c", FAULTS_OF_COPIES, how])) for how in ("keeps", "plain"))
+    assert 5 * keeps < plain

@@ -1,0 +1,162 @@
+"""What keeps a role from starting is told before it starts, all at once, by `hypercache config validate` as by the start itself."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+from click.testing import CliRunner
+from twisted.internet.testing import MemoryReactorClock
+
+from hypercache.cli import main
+from hypercache.config import read_settings
+from hypercache.roles.settings.validation import faults_of
+from hypercache.tap import Options, makeService
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@pytest.fixture(autouse=True)
+def signals() -> Iterator[None]:
+    """Let signals through again: a start holds them, and so would servers that later tests start, which then never end."""
+    held = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    yield
+    signal.pthread_sigmask(signal.SIG_SETMASK, held)
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Work in an empty folder."""
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def faults(text: str, role: str = "node") -> list[str]:
+    Path("node.toml").write_text(text)
+    return faults_of(read_settings("node.toml"), role, MemoryReactorClock())
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        '[memory]\npolicy = "LRU"\n',
+        '[memory]\npolicy = "AllKeys-LFU"\n',
+        '[security]\nauth = "None"\n',
+        '[security]\nauth = "HMAC"\nkey_file = "keys"\n',
+        '[resp]\nlisten = "OFF"\n',
+        '[resp]\nlisten = "localhost:0"\nadvertise = "cache1"\n',
+        '[cluster]\njoin = [" localhost:7379 "]\n',
+        '[node]\nadvertise = "cache1.example.org:7379"\n',
+        '[rate]\nper_second = 5.0\ncosts = ["Heartbeat=1"]\n',
+        '[tracing]\nsample = 1.0\nexport = "Console"\n',
+        '[persistence]\nmode = "Snapshot"\nsnapshot_after = "300 1"\n',
+    ],
+)
+def test_what_a_node_takes_is_no_fault(folder: Path, text: str) -> None:
+    CliRunner().invoke(main, ["keygen", "keys"])
+    assert faults(text) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('[memory]\npolicy = "lur"\n', "node.toml:2: memory.policy = 'lur' is unknown; known are: "),
+        ('[security]\nauth = "hmca"\n', "known are: hmac, mtls, none; did you mean hmac?"),
+        ('[security]\nauth = "hmac"\n', "node.toml:2: security.auth = 'hmac' needs security.key_file"),
+        ('[security]\nauth = "hmac"\nkey_file = "kyes"\n', "node.toml:3: security.key_file: kyes is missing; did you mean keys?"),
+        (
+            '[security]\nauth = "hmac"\nkey_file = "keys"\nsigning = false\n',
+            "node.toml:4: security.signing = false is for TLS alone",
+        ),
+        ('[security]\nauth = "mtls"\n', "node.toml:2: security.auth = 'mtls' needs cluster_tls.certificate"),
+        (
+            '[cluster]\njoin = ["localhost"]\n',
+            "node.toml:2: cluster.join: 'localhost' is no address; write HOST:PORT or [IPV6]:PORT; ",
+        ),
+        ('[cluster]\njoin = ["localhost"]\n', "did you mean localhost:7379?"),
+        ('[cluster]\njoin = [""]\n', "node.toml:2: cluster.join: '' is no address"),
+        ("[tracing]\nsample = 2.0\n", "node.toml:2: tracing.sample = 2.0: must be at most 1"),
+        ('[tracing]\nexport = "otlp"\nendpoint = "collector:4318"\n', "node.toml:3: tracing.endpoint = 'collector:4318' is no URL"),
+        ('[resp_tls]\ncertificate = "key"\nkey = "keys"\n', "node.toml:2: resp_tls.certificate: key cannot be read: No such file"),
+        ('[resp_tls]\nkey = "keys"\n', "node.toml:2: resp_tls.certificate: is missing, while resp_tls.key is set"),
+        ('[cluster_tls]\ncertificate = "a"\nkey = "b"\n', "node.toml:2: cluster_tls.ca: is missing"),
+        ('[resp]\nlisten = "nonsense"\n', "node.toml:2: resp.listen = 'nonsense' is no place to listen"),
+        (
+            '[resp]\nlisten = "tcp:abc:interface=127.0.0.1"\n',
+            "node.toml:2: resp.listen = 'tcp:abc:interface=127.0.0.1' is no place",
+        ),
+        ('[resp]\nlisten = "unix:nowhere/resp"\n', "there is no directory nowhere"),
+        ("[cluster]\nlisten = 6379\n", "node.toml:2: cluster.listen = '6379' is where resp.listen is already; choose another port"),
+        ('[resp]\nstores = ["0=jobs"]\n', "node.toml:2: resp.stores: '0=jobs' is not of the form"),
+        ('[resp]\nlisten = ":6379"\n', "can be reached from other machines without any protection"),
+        ('[resp]\nadvertise = "redis://cache1"\n', "node.toml:2: resp.advertise = 'redis://cache1' is no address"),
+        ('[node]\nadvertise = "0.0.0.0:7379"\n', "node.toml:2: node.advertise = '0.0.0.0:7379' is no address"),
+        ('[node]\ndata_dir = "keys/data"\n', "node.toml:2: node.data_dir: the data directory keys/data cannot be used: "),
+        ("[raft]\nelection = 0.1\n", "node.toml:2: raft.election = 0.1 must be at least 3 times raft.heartbeat"),
+        (
+            '[rate]\nper_second = 5.0\ncosts = ["Hartbeat=1"]\n',
+            "node.toml:3: rate.costs: 'Hartbeat=1' names no message; did you mean",
+        ),
+        ('[persistence]\nsnapshot_after = ["sometimes"]\n', "node.toml:2: persistence.snapshot_after: 'sometimes' must be seconds"),
+        ('[loading]\nloader = "database"\n', "node.toml:2: loading.loader = 'database' is unknown; known are: none"),
+    ],
+)
+def test_what_a_node_refuses_is_told_with_its_place_and_what_was_meant(folder: Path, text: str, said: str) -> None:
+    CliRunner().invoke(main, ["keygen", "keys"])
+    [fault] = faults(text)
+    assert said in fault
+
+
+def test_each_role_is_held_against_what_it_uses(folder: Path) -> None:
+    assert "proxy has no keys of its own" in faults("", "proxy")[0]
+    assert "only a cache node founds a cluster" in faults("", "storage")[0]
+    join = '[cluster]\njoin = ["localhost:7379"]\n'
+    [wrong] = faults(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "floppy"\n', "proxy")
+    assert "node.toml:4: proxy.read_from_stores" in wrong
+    [wrong] = faults(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "Reddis"\n', "storage")
+    assert "node.toml:6: storage.backend = 'Reddis' is unknown; known are: lmdb, postgres, redis; did you mean redis?" in wrong
+    assert faults(f'{join}[storage]\nbackend = "LMDB"\n[resp]\nlisten = "0.0.0.0:1"\n', "storage") == []
+
+
+def test_what_follows_from_a_value_that_was_not_understood_is_not_told(folder: Path) -> None:
+    [fault] = faults('[security]\nauth = "hmac"\nkey_file = 5\n')
+    assert "must be a text" in fault
+    [fault] = faults('[resp]\nlisten = "0.0.0.0:0"\npassword = secret\n')
+    assert "is no TOML" in fault
+
+
+MANY = """\
+[memory]
+policy = "lur"
+samples = 0
+[cluster]
+join = ["localhost"]
+[security]
+auth = "hmac"
+"""
+
+
+def test_validate_and_the_start_tell_the_same_and_all_of_it(folder: Path) -> None:
+    Path("node.toml").write_text(MANY)
+    refused = CliRunner().invoke(main, ["config", "validate", "node.toml"])
+    assert refused.exit_code == 1
+    assert {line.partition(": ")[0] for line in refused.output.splitlines()} == {f"node.toml:{line}" for line in (2, 3, 5, 7)}
+    options = Options()
+    options.parseOptions(["node", "--config", "node.toml"])
+    with pytest.raises(SystemExit) as ended:
+        makeService(options)
+    assert str(ended.value) == "".join(f"hypercache: {line}\n" for line in refused.output.splitlines()).rstrip()
+    assert not Path("hypercache-data").exists()
+    options.parseOptions(["node", "--set", "memory.sample=9"])
+    with pytest.raises(SystemExit, match=r"--set: unknown setting memory\.sample; did you mean memory\.samples\?"):
+        makeService(options)
+
+
+def test_validate_says_ok_where_the_node_would_start(folder: Path) -> None:
+    Path("node.toml").write_text('[memory]\npolicy = "LRU"\n')
+    assert CliRunner().invoke(main, ["config", "validate", "node.toml"]).stdout == "node.toml: OK\n"
+    assert CliRunner().invoke(main, ["config", "validate", "--role", "proxy", "node.toml"]).exit_code == 1

@@ -1,0 +1,184 @@
+"""Clients that track keys hear of changes at whichever node the key is."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.changes.dispatcher import Changes
+from hypercache.cluster.tracking import TrackedElsewhere
+from hypercache.proxy.near_cache.invalidator import NearPusher
+from hypercache.replication.tracking import Tracked
+from hypercache.resp.replies import NIL3, OK, bulk
+from hypercache.routing.command_handler import CommandHandler
+from hypercache.wire import Capability
+from hypercache.wire.messages import Interests, Invalidate, InvalidKey
+from tests.routing.routes import LATENCY_SECONDS, Client, Context, Net, Node
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Link:
+    """The way from one node to another, for what nobody has asked for."""
+
+    capabilities = Capability.TYPES
+    usable = writable = True
+    waiting_bytes = 0
+
+    def __init__(self, net: Net, take: Callable[[Any], None]) -> None:
+        self._net = net
+        self._take = take
+        self.outgoing = self.departures = self
+
+    def carries(self, message_type: int) -> int:
+        return 1 << 20
+
+    def send(self, message: Any) -> None:
+        self._net.clock.callLater(LATENCY_SECONDS, self._take, type(message).decode_payload(message.encode_payload()))
+
+
+class Told:
+    """Nodes that tell each other's clients; each has the parts that `hypercache.roles.wiring.sharding` gives it."""
+
+    def __init__(self) -> None:
+        self.net = Net(2)
+        self.changes: dict[int, Changes] = {}
+        self.elsewhere: dict[int, TrackedElsewhere] = {}
+        self.tracked: dict[int, Tracked] = {}
+        for number, node in self.net.nodes.items():
+            self._equip(number, node)
+        self.links = {(a, b): Link(self.net, self._taker(a, b)) for a in self.net.nodes for b in self.net.nodes if a != b}
+        for (sender, receiver), link in self.links.items():
+            context = Context()
+            context.link = link  # type: ignore[assignment]
+            # What the receiver is sent commands over goes back over this one.
+            self.net.nodes[receiver].wires[sender].context = context
+            self.elsewhere[sender].link_up(link)  # type: ignore[arg-type]
+
+    def _equip(self, number: int, node: Node) -> None:
+        clock = self.net.clock
+        server = node.server
+        changes = self.changes[number] = Changes(node.keyspace, clock)
+        server.trackers.clock = clock
+        server.near = NearPusher(changes, clock=clock, view_of=lambda slot: 1)
+        self.elsewhere[number] = TrackedElsewhere(server.trackers)
+        self.tracked[number] = Tracked(server.trackers, changes)
+        node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.poke)
+
+    def _taker(self, sender: int, receiver: int) -> Callable[[Any], None]:
+        def take(message: Any) -> None:
+            link: Any = self.links[receiver, sender]
+            if isinstance(message, Invalidate):
+                self.elsewhere[receiver].take(link, message)
+            elif isinstance(message, Interests):
+                for each in message.interests:
+                    self.tracked[receiver].interested(link, each.name, each.listeners)
+            else:
+                self.elsewhere[receiver].heard(message.message)
+
+        return take
+
+    def client(self, node: int, *options: str) -> tuple[Client, Callable[[], bytes]]:
+        """Return a new client of a node that tracks keys, and what returns what it was told since the last call."""
+        client = self.net.nodes[node].client()
+        client.session.resp = 3
+        pushed: list[bytes] = []
+        client.session.push = pushed.append
+        if options:
+            assert client.run("CLIENT", "TRACKING", *options) == OK
+
+        def told() -> bytes:
+            for _ in range(5):
+                for changes in self.changes.values():
+                    changes.poke()
+                self.net.clock.advance(LATENCY_SECONDS)
+            messages = b"".join(pushed)
+            pushed.clear()
+            return messages
+
+        return client, told
+
+
+def invalid(key: bytes) -> bytes:
+    return b">2\r\n" + bulk(b"invalidate") + b"*1\r\n" + bulk(key)
+
+
+@pytest.mark.parametrize("options", [("ON",), ("ON", "BCAST", "PREFIX", "key")])
+@pytest.mark.parametrize("writer_at", [1, 2])
+def test_a_client_hears_of_a_key_that_lives_at_another_node(options: tuple[str, ...], writer_at: int) -> None:
+    cluster = Told()
+    key = cluster.net.key_of(2)
+    client, told = cluster.client(1, *options)
+    told()
+    assert client.run("GET", key) == NIL3
+    writer, _ = cluster.client(writer_at)
+    assert writer.run("SET", key, "new") == OK
+    assert told() == invalid(key)
+    assert client.run("GET", key) == bulk(b"new")
+    # What expires is told, too: nobody else knows when.
+    assert writer.run("PEXPIRE", key, 500) == b":1\r\n"
+    assert told() == invalid(key)
+    client.run("GET", key)
+    node = cluster.net.nodes[2]
+    node.keyspace.advance(cluster.net.now_ms() + 1000)
+    node.keyspace.tend(lambda: False)
+    assert told() == invalid(key)
+
+
+def test_a_change_that_overtakes_the_reply_is_told_behind_it() -> None:
+    cluster = Told()
+    key = cluster.net.key_of(2)
+    client, told = cluster.client(1, "ON")
+    client.send(b"*2\r\n$3\r\nGET\r\n" + bulk(key))
+    link: Any = None
+    cluster.elsewhere[1].take(link, Invalidate(0, 1, 0, "default", (InvalidKey(key),)))
+    cluster.net.clock.advance(0)
+    assert client.replies() == b""
+    pushed: list[bytes] = []
+    client.session.push = lambda message: pushed.append(client.replies() + message)
+    told()
+    assert pushed == [NIL3 + invalid(key)]
+
+
+def test_clients_forget_everything_when_a_node_is_lost_or_slots_have_another_primary() -> None:
+    everything = b">2\r\n" + bulk(b"invalidate") + NIL3
+    cluster = Told()
+    client, told = cluster.client(1, "ON")
+    client.run("GET", cluster.net.key_of(2))
+    cluster.elsewhere[1].link_down(cluster.links[1, 2])  # type: ignore[arg-type]
+    assert told() == everything
+    client.run("GET", cluster.net.key_of(1))
+    cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
+    assert told() == everything
+    cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
+    assert told() == b""
+
+
+@pytest.mark.parametrize("mode", [(), ("BCAST",)])
+def test_noloop_leaves_out_what_the_client_itself_has_changed_at_another_node(mode: tuple[str, ...]) -> None:
+    cluster = Told()
+    key = cluster.net.key_of(2)
+    client, told = cluster.client(1, "ON", "NOLOOP", *mode)
+    beside, told_beside = cluster.client(1, "ON", *mode)
+    there, told_there = cluster.client(2, "ON", *mode)
+    other, _ = cluster.client(2)
+    told()
+    for write in (("SET", key, "1"), ("INCR", key), ("EVAL", "return redis.call('incr', KEYS[1])", 1, key)):
+        for each in (client, beside, there):
+            each.run("GET", key)
+        assert client.run(*write)[:1] in (b"+", b":")
+        assert told() == b""
+        assert told_beside() == invalid(key)
+        assert told_there() == invalid(key)
+    # What others have done just before is told, and what they do afterwards.
+    client.run("GET", key)
+    other.run("SET", key, "5")
+    assert client.run("INCR", key) == b":6\r\n"
+    assert told() == invalid(key)
+    client.run("GET", key)
+    assert client.run("SET", key, "7", "NX") == NIL3
+    assert told() == b""
+    other.run("SET", key, "8")
+    assert told() == invalid(key)

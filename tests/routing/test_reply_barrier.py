@@ -1,0 +1,281 @@
+"""Compiled code and stores whose replies wait: guards and logs hear of the commands of all connections when a round is over."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import REPLIES_PER_READ_MAX_BYTES
+from hypercache.raft_stores.stores import dropped_log
+from hypercache.resp.replies import OK, bulk, error, integer
+from hypercache.slots import slot_of
+from tests.resp.exchange import request
+from tests.routing.test_bundles import Doorway
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+
+class Guard:
+    """Holds replies, or does not, and notes how many keys the store had when it was asked."""
+
+    def __init__(self, store: Any) -> None:
+        self.store, store.guard = store, self
+        self.holds = True
+        self.asked: list[tuple[list[list[bytes]], int]] = []
+        self.held: list[Any] = []
+
+    def hold(self, entries: Any, requests: Any, done: Any) -> bool:
+        self.asked.append((requests, len(self.store)))
+        if self.holds:
+            self.held.append(done)
+        return self.holds
+
+
+class Log:
+    """Takes writes and reads, and answers when a test says so."""
+
+    def __init__(self, store: Any) -> None:
+        store.log = self
+        self.writes: list[tuple[list[list[bytes]], Any]] = []
+        self.runs: list[int] = []
+        self.reads: list[Any] = []
+
+    def refuses(self, entry: Any, request: list[bytes]) -> str | None:
+        return "ERR refused" if entry.name == "append" else None
+
+    def write(self, resp: int, requests: list[list[bytes]], done: Any, runs: int = 1) -> None:
+        self.writes.append((requests, done))
+        self.runs.append(runs)
+
+    def read(self, done: Any) -> None:
+        self.reads.append(done)
+
+
+@pytest.fixture(params=[1, 3], ids=["alone", "one of three"])
+def doorway(request: pytest.FixtureRequest) -> Iterator[Doorway]:
+    made = Doorway(request.param)
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def three() -> Iterator[Doorway]:
+    made = Doorway(3)
+    yield made
+    made.close()
+
+
+def test_a_guard_is_asked_when_all_clients_of_a_round_have_run_and_each_waits_for_its_own_answer(doorway: Doorway) -> None:
+    guard = Guard(doorway.node.store)
+    callers = [doorway.call() for _ in range(3)]
+    keys = [doorway.net.key_of(1, place) for place in range(3)]
+    for caller, key in zip(callers, keys, strict=True):
+        caller.send(request("SET", key, 1) + request("INCR", key))
+    doorway.turn()
+    assert sorted(guard.asked) == sorted(([[b"SET", key, b"1"], [b"INCR", key]], 3) for key in keys)
+    assert [caller.received() for caller in callers] == [b""] * 3
+    order = [keys.index(requests[0][1]) for requests, _ in guard.asked]
+    guard.held[0](None)
+    guard.held[1]("UNKNOWN so")
+    assert [callers[place].received() for place in order] == [OK + integer(2), error("UNKNOWN so") * 2, b""]
+    assert doorway.node.server.table.commands["incr"].failures == 1
+    assert not any(caller.handed_back for caller in callers)
+
+
+def test_replies_that_a_guard_does_not_hold_keep_their_order_with_all_others(doorway: Doorway) -> None:
+    Guard(doorway.node.store).holds = False
+    key = doorway.net.key_of(1, 0)
+    sent = request("ECHO", "first") + request("INCR", key) * 300 + request("ECHO", "then") + request("INCR", key) * 300
+    expected = bulk(b"first") + b"".join(map(integer, range(1, 301))) + bulk(b"then") + b"".join(map(integer, range(301, 601)))
+    assert doorway.node.client().raw(sent) == expected
+
+
+def test_a_guard_s_error_is_for_the_commands_that_ran_here_alone(three: Doorway) -> None:
+    guard, caller = Guard(three.node.store), three.call()
+    caller.send(b"".join(request("SET", three.net.key_of(node, 0), 1) for node in (2, 1, 3)))
+    three.turn()
+    assert caller.received() == b""
+    guard.held.pop()("UNKNOWN so")
+    assert caller.received() == OK + error("UNKNOWN so") + OK
+
+
+@pytest.mark.parametrize(("command", "line"), [("INCR", b"-UNKNOWN another node"), ("GET", b"-TRYAGAIN another node")])
+def test_nothing_is_confirmed_of_a_slot_that_was_given_up_before_the_round_was_over(
+    three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str, line: bytes
+) -> None:
+    Guard(three.node.store).holds = False
+    own, caller, forwarding = three.net.key_of(1, 0), three.call(), three.node.router.forwarding
+    way_to = forwarding.way_to
+
+    def given_up(node: int) -> Any:
+        three.node.router.owned(three.node.store)[slot_of(own)] = 0
+        return way_to(node)
+
+    monkeypatch.setattr(forwarding, "way_to", given_up)
+    caller.send(request(command, own) + request(command, three.net.key_of(2, 0)))
+    three.turn()
+    assert caller.received().startswith(line)
+
+
+def test_a_guard_s_bug_leaves_no_client_without_a_reply(doorway: Doorway) -> None:
+    Guard(doorway.node.store).hold = None
+    callers = [doorway.call(), doorway.call()]
+    for caller in callers:
+        caller.send(request("INCR", doorway.net.key_of(1, 0)))
+    doorway.turn()
+    assert [caller.received()[:19] for caller in callers] == [b"-ERR internal error"] * 2
+    assert len(doorway.node.failures) == 2
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_guard_hears_of_a_command_before_a_script_of_the_same_round_begins(doorway: Doorway, in_transaction: bool) -> None:
+    doorway.node.server.aside.clock = doorway.net.clock
+    guard, key = Guard(doorway.node.keyspace.by_index(1)), doorway.net.key_of(1, 0)
+    first, second = doorway.call(), doorway.call()
+    first.send(request("SELECT", 1))
+    doorway.turn()
+    seen: list[int] = []
+    guard.hold = lambda *_: seen.append(len(doorway.node.store))
+    script = request("EVAL", "return redis.call('set', KEYS[1], 1)", 1, key)
+    first.send(request("GET", key))
+    second.send(request("MULTI") + script + request("EXEC") if in_transaction else script)
+    doorway.turn()
+    assert (seen, len(doorway.node.store), first.received()) == ([0], 1, OK + b"$-1\r\n")
+
+
+def test_long_strings_are_handed_on_in_their_places_without_a_copy(three: Doorway) -> None:
+    Guard(three.node.store).holds = False
+    own, other, value = three.net.key_of(1, 0), three.net.key_of(2, 0), bytes(300_000)
+    three.node.store.put(own, value)
+    caller = three.call()
+    pieces = caller.engine.feed(request("STRLEN", own) + request("GET", own) * 2, three.net.now_ms())
+    assert b"".join(pieces) == integer(len(value)) + bulk(value) * 2
+    assert sum(piece is value for piece in pieces) == 2
+    sent = request("GET", own) + request("INCR", other) + request("GETRANGE", own, 0, -1) + request("INCR", other)
+    assert three.node.client().raw(sent) == bulk(value) + integer(1) + bulk(value) + integer(2)
+
+
+def test_a_key_that_has_expired_is_deleted_by_a_write_where_keys_do_not_expire_alone(doorway: Doorway) -> None:
+    store, key = doorway.node.store, doorway.net.key_of(1, 0)
+    Guard(store).holds = False
+    store.expires_alone, store.alone = False, True
+    store.put(key, b"old", 1)
+    store.dirty = {}
+    assert doorway.node.client().run("GET", key) == b"$-1\r\n"
+    assert list(store.dirty) == [key]
+
+
+def test_a_log_takes_all_writes_of_a_read_at_once_and_none_runs_here(doorway: Doorway) -> None:
+    log, caller = Log(doorway.node.store), doorway.call()
+    caller.send(b"".join(request("INCR", number) for number in range(300)))
+    doorway.turn()
+    ((requests, done),) = log.writes
+    assert requests == [[b"INCR", b"%d" % number] for number in range(300)]
+    assert (caller.received(), len(doorway.node.store)) == (b"", 0)
+    done([error("ERR so"), *[integer(1)] * 299])
+    assert caller.received() == error("ERR so") + integer(1) * 299
+    assert (doorway.node.server.table.commands["incr"].failures, caller.handed_back) == (1, 0)
+
+
+@pytest.mark.parametrize("outcome", ["replies", "error"])
+def test_a_log_takes_the_writes_of_a_round_together_and_each_client_gets_its_own_replies(doorway: Doorway, outcome: str) -> None:
+    log, callers = Log(doorway.node.store), [doorway.call() for _ in range(3)]
+    for count, caller in enumerate(callers, 1):
+        caller.send(request("INCR", count) * count)
+    doorway.turn()
+    ((requests, done),) = log.writes
+    assert log.runs == [3]
+    done([bulk(key) for _, key in requests] if outcome == "replies" else "UNKNOWN so")
+    expected = [(bulk(b"%d" % count) if outcome == "replies" else error("UNKNOWN so")) * count for count in (1, 2, 3)]
+    assert [caller.received() for caller in callers] == expected
+
+
+@pytest.mark.parametrize("difference", ["store", "protocol", "size"])
+def test_writes_that_differ_in_more_than_their_clients_stay_apart(doorway: Doorway, difference: str) -> None:
+    logs, callers = [Log(doorway.node.keyspace.by_index(index)) for index in (0, 1)], [doorway.call() for _ in range(3)]
+    if difference != "size":
+        callers[1].send(request("SELECT", 1) if difference == "store" else request("HELLO", 3))
+        doorway.turn()
+    for caller in callers:
+        caller.send(request("SET", "a", bytes(25_000 if difference == "size" else 1)))
+    doorway.turn()
+    assert sum(logs[0].runs + logs[1].runs) == 3 > max(logs[0].runs)
+    assert logs[1].runs == ([1] if difference == "store" else [])
+
+
+def test_a_client_that_goes_on_while_others_are_handed_in_is_handed_in_too(doorway: Doorway) -> None:
+    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+    for key in ("a", "behind a"):
+        first.send(request("SET", key, 1))
+        doorway.turn()
+    write, (_, refuse) = log.write, log.writes.pop()
+
+    def overloaded(*given: Any) -> None:
+        log.write = write  # type: ignore[method-assign]
+        refuse("BUSY so")
+        write(*given)
+
+    log.write = overloaded  # type: ignore[method-assign, assignment]
+    second.send(request("SET", "b", 1))
+    doorway.turn()
+    assert [requests[0][1] for requests, _ in log.writes] == [b"b", b"behind a"]
+
+
+def test_a_log_that_has_admitted_a_set_is_asked_again_in_the_next_round(doorway: Doorway) -> None:
+    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+    first.send(request("SET", "a", 1))
+    doorway.turn()
+    log.refuses = lambda *_: "ERR no more"  # type: ignore[method-assign]
+    second.send(request("SET", "b", 1))
+    doorway.turn()
+    assert (len(log.writes), second.received()) == (1, error("ERR no more"))
+
+
+def test_what_a_log_refuses_is_refused_in_its_place(doorway: Doorway) -> None:
+    log, caller = Log(doorway.node.store), doorway.call()
+    caller.send(request("SET", "a", 1) + request("APPEND", "a", 1) + request("SET", "b", 1))
+    for key in (b"a", b"b"):
+        doorway.turn()
+        requests, done = log.writes.pop()
+        assert requests == [[b"SET", key, b"1"]]
+        done([OK])
+    assert caller.received() == OK + error("ERR refused") + OK
+
+
+def test_a_read_sees_what_the_log_has_applied_until_it_lets_it_run(doorway: Doorway) -> None:
+    log, caller = Log(doorway.node.store), doorway.call()
+    caller.send(request("GET", "a") + request("LLEN", "a"))
+    doorway.turn()
+    doorway.node.store.put(b"a", b"later")
+    log.reads.pop()(None)
+    assert caller.received().startswith(bulk(b"later") + b"-WRONGTYPE")
+    caller.send(request("GET", "a"))
+    doorway.turn()
+    log.reads.pop()("CLUSTERDOWN so")
+    assert (caller.received(), caller.handed_back) == (error("CLUSTERDOWN so"), 0)
+
+
+def test_a_store_that_was_dropped_while_a_read_waited_is_not_read(doorway: Doorway) -> None:
+    log, caller = Log(doorway.node.store), doorway.call()
+    doorway.node.store.put(b"a", b"gone")
+    caller.send(request("GET", "a"))
+    doorway.turn()
+    doorway.node.store.log = dropped_log("default")
+    log.reads.pop()(None)
+    assert caller.received().startswith(b"-ERR no such store")
+
+
+def test_long_replies_to_reads_go_out_before_more_are_made(doorway: Doorway) -> None:
+    log, client = Log(doorway.node.store), doorway.node.client()
+    value = bytes(REPLIES_PER_READ_MAX_BYTES // 2)
+    doorway.node.store.put(b"a", value)
+    client.send(request("GET", "a") * 4)
+    log.reads.pop()(None)
+    assert client.replies() == bulk(value) * 2
+    log.reads.pop()(None)
+    assert client.replies() == bulk(value) * 2

@@ -1,0 +1,145 @@
+"""Scripts run without a step in Python where there is a compiled core: nobody can tell but by the time."""
+
+from __future__ import annotations
+
+import hashlib
+
+import pytest
+
+from hypercache.core import COMPILED
+from hypercache.limits import SCRIPTS_EVALUATED_MAX_COUNT
+from hypercache.resp.replies import NIL2, OK, bulk, integer
+from tests.resp.cluster_state import AgreedLibraries
+from tests.resp.exchange import EngineClient, request
+from tests.routing.routes import Net
+from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason="there is no compiled core")
+
+COUNT = "return redis.call('incr', KEYS[1])"
+
+
+@pytest.fixture
+def alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have Python begin no script."""
+
+    def refuse(*_: object, **__: object) -> None:
+        pytest.fail("Python has begun a script")
+
+    monkeypatch.setattr("hypercache.resp.lua.runner.Scripting.run", refuse)
+
+
+def load(client: EngineClient, script: str) -> str:
+    """Have a script known; return its digest."""
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    assert client.run("SCRIPT", "LOAD", script) == bulk(digest.encode())
+    return digest
+
+
+@pytest.mark.usefixtures("alone")
+def test_scripts_in_a_pipeline_are_answered_in_their_place() -> None:
+    client = EngineClient()
+    count = load(client, COUNT)
+    load(client, "return #KEYS * 10 + #ARGV")
+    load(client, "return redis.call('get', KEYS[1])")
+    sent = (
+        request("SET", "a", 5),
+        request("EVALSHA", count, 1, "a"),
+        request("EVAL", "return #KEYS * 10 + #ARGV", 2, "a", "b", "x"),
+        request("GET", "a"),
+        request("EVAL_RO", "return redis.call('get', KEYS[1])", 1, "a"),
+        request("EVALSHA", count.upper().lower(), 1, "a"),
+    )
+    assert client.raw(b"".join(sent) * 30).endswith(OK + integer(6) + integer(21) + bulk(b"6") * 2 + integer(7))
+    client.server.settle()
+    assert client.server.table.commands["evalsha"].calls == 60
+    assert client.server.table.commands["incr"].calls == 60
+
+
+@pytest.mark.usefixtures("alone")
+def test_a_script_is_played_the_first_time_too() -> None:
+    client = EngineClient()
+    fill = "for i = 1, 300 do redis.call('sadd', KEYS[1], i) end return redis.call('scard', KEYS[1])"
+    assert client.run("EVAL", fill, 1, "a") == integer(300)
+    assert client.run("EVAL", "return 1 +", 0).startswith(b"-ERR Error compiling script")
+    assert client.run("EVALSHA", hashlib.sha1(fill.encode()).hexdigest(), 1, "b") == integer(300)
+
+
+@pytest.mark.usefixtures("alone")
+def test_a_script_that_only_reads_writes_nothing() -> None:
+    client = EngineClient()
+    load(client, COUNT)
+    assert client.run("EVAL_RO", COUNT, 1, "a").startswith(b"-ERR Write commands are not allowed from read-only scripts.")
+    assert client.run("GET", "a") == NIL2
+
+
+def test_a_script_that_takes_long_is_set_aside_within_a_pipeline() -> None:
+    node = busy_node()
+    one, other = node.client(), node.client()
+    count, both = load(one, COUNT), load(one, f"redis.call('incr', 'a') {LONG} return redis.call('incr', 'a')")
+    one.send(request("EVALSHA", count, 1, "a") + request("EVALSHA", both, 0) + request("EVALSHA", count, 1, "a") + request("PING"))
+    assert one.replies() == integer(1)
+    other.send(request("EVALSHA", count, 1, "a"))
+    turn(node, 2)
+    assert node.server.aside.away
+    answered = b"".join(finish(node, one, other))
+    assert answered in (integer(3) + integer(4) + b"+PONG\r\n" + integer(5), integer(3) + integer(5) + b"+PONG\r\n" + integer(4))
+
+
+@pytest.mark.usefixtures("alone")
+def test_a_script_that_never_ends_is_ended() -> None:
+    node = busy_node()
+    client, other = node.client(), node.client()
+    endless, writing = load(client, ENDLESS), load(client, f"redis.call('set', 'a', 1) {ENDLESS}")
+    client.send(request("EVALSHA", endless, 0))
+    assert other.run("SCRIPT", "KILL") == OK
+    assert finish(node, client)[0].startswith(b"-ERR Script killed by user with SCRIPT KILL... ")
+    client.send(request("EVALSHA", writing, 0))
+    assert other.run("SCRIPT", "KILL").startswith(b"-UNKILLABLE ")
+    node.server.scripting.stop()
+    assert b"this node stops" in finish(node, client)[0]
+    assert client.run("EVALSHA", load(client, "return 7"), 0) == integer(7)
+
+
+def test_a_script_runs_where_its_keys_are() -> None:
+    net = Net(2)
+    digests = {node: load(net.nodes[node].client(), COUNT) for node in net.nodes}
+    for node in net.nodes:
+        make_busy(net.nodes[node])
+        for key in (net.key_of(1), net.key_of(2)):
+            net.nodes[node].client().run("EVALSHA", digests[node], 1, key)
+    assert [net.nodes[node].store.get(net.key_of(node)) for node in net.nodes] == [b"2", b"2"]
+
+
+@pytest.mark.usefixtures("alone")
+def test_what_was_used_last_stays() -> None:
+    client = EngineClient()
+    texts = [f"return {number}" for number in range(SCRIPTS_EVALUATED_MAX_COUNT + 1)]
+    scripts = client.server.scripting.scripts
+    for text in texts[:-1]:
+        scripts.of(text.encode())
+    assert client.run("EVAL", texts[0], 0) == integer(0)
+    scripts.of(texts[-1].encode())
+    digests = [hashlib.sha1(text.encode()).hexdigest().encode() for text in texts]
+    assert [number for number, digest in enumerate(digests) if scripts.get(digest) is None] == [1]
+
+
+@pytest.mark.usefixtures("alone")
+def test_functions_run_as_well_and_only_while_they_are_there() -> None:
+    client = EngineClient()
+    client.server.libraries = AgreedLibraries()
+    library = (
+        "#!lua name=l\nlocal calls = 0 redis.register_function('count', function(keys, args) calls = calls + 1 "
+        "return {calls, redis.call('incrby', keys[1], args[1])} end) "
+        "redis.register_function{function_name='writes', callback=function(keys) return redis.call('incr', keys[1]) end, "
+        "flags={'no-writes'}}"
+    )
+    assert client.run("FUNCTION", "LOAD", library) == bulk(b"l")
+    assert [client.run("FCALL", "count", 1, "a", 5) for _ in range(2)] == [b"*2\r\n:1\r\n:5\r\n", b"*2\r\n:2\r\n:10\r\n"]
+    for command in ("FCALL", "FCALL_RO"):
+        assert client.run(command, "writes", 1, "a").startswith(b"-ERR Write commands are not allowed from read-only scripts.")
+    assert client.run(
+        "FUNCTION", "LOAD", "REPLACE", "#!lua name=l\nredis.register_function('other', function() return 7 end)"
+    ) == bulk(b"l")
+    assert client.run("FCALL", "count", 1, "a", 5) == b"-ERR Function not found\r\n"
+    assert client.run("FCALL", "other", 0) == integer(7)

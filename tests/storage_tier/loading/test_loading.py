@@ -1,0 +1,429 @@
+"""Read-through from an origin: one call a key, what it says is kept for as long as it should, and faults are told."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
+from zope.interface import implementer
+
+from hypercache.config import LoadingSettings, Settings, load_settings
+from hypercache.errors import ConfigurationError, PluginError
+from hypercache.interfaces import ILoader
+from hypercache.resp import built_in_commands
+from hypercache.storage_tier.loading.loaders import loader_named
+from hypercache.storage_tier.loading.read_through import Loaded, Loading
+from tests.resp.exchange import NOW_MS, EngineClient, request
+from tests.store.stores import NOW, make_keyspace
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+TABLE = built_in_commands()
+
+
+@implementer(ILoader)
+class Origin:
+    """An origin: it answers when the test says so, or at once by ``answer``."""
+
+    def __init__(self) -> None:
+        self.calls: list[tuple[str, bytes]] = []
+        self.open: dict[bytes, Deferred[Any]] = {}
+        self.cancelled: list[bytes] = []
+        self.answer: Callable[[bytes], Any] | None = None
+        self.closed = False
+
+    def load(self, store: str, key: bytes) -> Any:
+        self.calls.append((store, key))
+        if self.answer is not None:
+            return self.answer(key)
+        self.open[key] = Deferred(lambda _: self.cancelled.append(key))
+        return self.open[key]
+
+    def close(self) -> None:
+        self.closed = True
+
+    @property
+    def keys(self) -> list[bytes]:
+        return [key for _, key in self.calls]
+
+
+class Cache:
+    """A store with an origin, and clients of it."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.clock = Clock()
+        self.keyspace = make_keyspace()
+        self.origin = Origin()
+        self.changes = 0
+        self.loading = Loading(
+            self.origin,
+            LoadingSettings(**{"ttl": 10.0, "beta": 0.0, **settings}),
+            keyspace=self.keyspace,
+            clock=self.clock,
+            wall=lambda: NOW / 1000 + self.clock.seconds(),
+            rng=random.Random(1),
+            changed=self._note,
+        )
+        self.loading.attach()
+        store = self.keyspace.named("default")
+        assert store is not None
+        self.store = store
+
+    def _note(self) -> None:
+        self.changes += 1
+
+    def ask(self, line: str) -> list[str | None]:
+        """Prepare one command; return where its outcome appears, at once where nothing is to be waited for."""
+        self.keyspace.advance(NOW + int(self.clock.seconds() * 1000))
+        request = line.encode().split()
+        entry = TABLE.resolve(request)
+        assert entry is not None
+        outcome: list[str | None] = []
+        returned = False
+
+        def done(fault: str | None) -> None:
+            assert returned, "nothing is told before the call has returned"
+            outcome.append(fault)
+
+        if not self.loading.prepare(self.store, [entry], [request], done):
+            outcome.append(None)
+        returned = True
+        return outcome
+
+    def advance(self, seconds: float) -> None:
+        self.clock.advance(seconds)
+        self.keyspace.advance(NOW + int(self.clock.seconds() * 1000))
+
+
+def test_a_missing_key_is_asked_for_once_by_all_who_wait_for_it() -> None:
+    cache = Cache()
+    waiting = [cache.ask("get a"), cache.ask("mget a b"), cache.ask("strlen a")]
+    assert cache.origin.calls == [("default", b"a"), ("default", b"b")]
+    assert waiting == [[], [], []]
+    cache.origin.open[b"a"].callback(b"value")
+    assert waiting == [[None], [], [None]]
+    cache.origin.open[b"b"].callback(None)
+    assert waiting[1] == [None]
+    assert cache.store.get(b"a") == b"value"
+    assert cache.changes == 1
+    assert cache.ask("get a") == [None]
+    assert len(cache.origin.calls) == 2
+
+
+def test_commands_that_need_no_value_ask_nobody() -> None:
+    cache = Cache()
+    for line in ("set a v", "exists b", "del c", "setnx d v", "ttl e", "ping"):
+        assert cache.ask(line) == [None]
+    assert cache.origin.calls == []
+
+
+def test_an_origin_that_answers_at_once_keeps_nobody_waiting() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: b"now"
+    assert cache.ask("mget a b") == [None]
+    assert cache.store.get(b"b") == b"now"
+    cache.origin.answer = lambda key: succeed(b"too")
+    assert cache.ask("get c") == [None]
+
+
+def test_a_coroutine_may_be_a_loader() -> None:
+    cache = Cache()
+
+    async def answer() -> bytes:
+        return b"awaited"
+
+    cache.origin.answer = lambda key: answer()
+    assert cache.ask("get a") == [None]
+    assert cache.store.get(b"a") == b"awaited"
+
+
+def test_a_value_lives_for_its_ttl_and_is_then_asked_for_again() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: b"value" if key == b"a" else Loaded(b"value", 2.0) if key == b"b" else Loaded(b"value", 0)
+    cache.ask("mget a b c")
+    cache.advance(2.0)
+    assert [cache.store.get(key) for key in (b"a", b"b", b"c")] == [b"value", None, b"value"]
+    cache.advance(8.0)
+    assert [cache.store.get(key) for key in (b"a", b"c")] == [None, b"value"]
+    cache.ask("get a")
+    assert cache.origin.keys == [b"a", b"b", b"c", b"a"]
+
+
+def test_what_the_origin_lacks_is_not_asked_for_again_for_a_while() -> None:
+    cache = Cache(negative_ttl=5.0)
+    cache.origin.answer = lambda key: None
+    assert cache.ask("get a") == cache.ask("get a") == [None]
+    cache.advance(4.9)
+    assert cache.ask("get a") == [None]
+    assert len(cache.origin.calls) == 1
+    assert cache.loading.figures()["loading_negative_hits"] == 2
+    cache.advance(0.1)
+    cache.ask("get a")
+    assert len(cache.origin.calls) == 2
+
+
+def test_a_deletion_makes_a_lack_forgotten() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: None
+    cache.ask("get a")
+    cache.ask("del a")
+    cache.ask("get a")
+    assert len(cache.origin.calls) == 2
+
+
+@pytest.mark.parametrize("deferred", [False, True])
+def test_a_fault_of_the_origin_is_told_in_one_line(deferred: bool) -> None:
+    cache = Cache()
+
+    def answer(key: bytes) -> Any:
+        error = ValueError("no\r\nroute " + "x" * 1000)
+        if deferred:
+            return fail(error)
+        raise error
+
+    cache.origin.answer = answer
+    outcome = cache.ask("get a")
+    cache.advance(0)
+    (line,) = outcome
+    assert line is not None
+    assert line.startswith("LOADERR the origin failed: ValueError: no route xxx")
+    assert len(line) < 300
+    assert cache.store.get(b"a") is None
+    cache.origin.answer = lambda key: b"back"
+    assert cache.ask("get a") == [None]
+
+
+def test_an_origin_that_is_away_for_long_is_told_in_few_lines() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: fail(OSError("away"))
+    with capturedLogs() as events:
+        for number in range(3000):
+            outcome = cache.ask(f"get {number}")
+            cache.advance(0.01)
+            assert outcome == ["LOADERR the origin failed: OSError: away"]
+        cache.origin.answer = lambda key: succeed(b"back")
+        cache.ask("get a")
+    lines = [formatEvent(event) for event in events]
+    assert lines == ["the origin gives no answer: for a key of default: OSError: away", "the origin answers again"]
+
+
+def test_one_fault_among_many_keys_is_told_when_all_have_come() -> None:
+    cache = Cache()
+    outcome = cache.ask("mget a b")
+    cache.origin.open[b"a"].errback(ValueError("no"))
+    assert outcome == []
+    cache.origin.open[b"b"].callback(b"value")
+    assert outcome == ["LOADERR the origin failed: ValueError: no"]
+    assert cache.store.get(b"b") == b"value"
+
+
+def test_an_origin_that_is_too_slow_is_given_up() -> None:
+    cache = Cache(timeout=2.0)
+    outcome = cache.ask("get a")
+    cache.advance(1.9)
+    assert outcome == []
+    cache.advance(0.1)
+    assert outcome == ["LOADERR the origin gave no answer within 2 seconds"]
+    assert cache.origin.cancelled == [b"a"]
+    figures = cache.loading.figures()
+    assert (figures["loading_timeouts"], figures["loading_failures"], figures["loading_running"]) == (1, 0, 0)
+    again = cache.ask("get a")
+    cache.origin.open[b"a"].callback(b"value")
+    assert again == [None]
+
+
+def test_no_more_than_so_many_calls_are_under_way_and_the_others_follow() -> None:
+    cache = Cache(concurrency=2, timeout=2.0)
+    waiting = [cache.ask(f"get {key}") for key in "abcd"]
+    assert cache.origin.keys == [b"a", b"b"]
+    assert cache.loading.figures()["loading_waiting"] == 2
+    cache.origin.open[b"b"].callback(b"value")
+    assert cache.origin.keys == [b"a", b"b", b"c"]
+    cache.advance(2.0)
+    assert [outcome[0] is None for outcome in waiting] == [False, True, False, False]
+    assert cache.origin.keys == [b"a", b"b", b"c"], "who has waited for too long is not asked for any more"
+    assert cache.loading.figures()["loading_running"] == 0
+
+
+def test_many_keys_that_wait_for_an_origin_that_answers_at_once_are_all_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = Cache(concurrency=1)
+    first = cache.ask("get a")
+    others = [cache.ask(f"get {number}") for number in range(3000)]
+    cache.origin.answer = lambda key: b"value"
+    cache.origin.open[b"a"].callback(b"value")
+    assert first == [None]
+    assert others == [[None]] * 3000
+    monkeypatch.setattr("hypercache.storage_tier.loading.read_through.LOADING_WAITING_MAX_COUNT", 2)
+    cache.origin.answer = None
+    outcomes = [cache.ask(f"get {key}") for key in "wxyz"]
+    cache.advance(0)
+    assert outcomes == [[], [], [], ["LOADERR too many keys are being loaded, try again later"]]
+
+
+def test_a_value_that_a_client_wrote_meanwhile_stays() -> None:
+    cache = Cache()
+    outcome = cache.ask("get a")
+    cache.store.put(b"a", b"written")
+    cache.origin.open[b"a"].callback(b"older")
+    assert outcome == [None]
+    assert cache.store.get(b"a") == b"written"
+
+
+def test_after_a_deletion_meanwhile_the_origin_is_asked_again() -> None:
+    cache = Cache()
+    outcome = cache.ask("get a")
+    cache.ask("del a")
+    cache.origin.open[b"a"].callback(b"before the deletion")
+    assert outcome == []
+    cache.origin.open[b"a"].callback(b"behind it")
+    assert outcome == [None]
+    assert cache.store.get(b"a") == b"behind it"
+    assert len(cache.origin.calls) == 2
+
+
+def test_a_stale_value_is_served_while_one_call_fetches_it_anew() -> None:
+    cache = Cache(stale=30.0)
+    cache.origin.answer = lambda key: b"old"
+    cache.ask("get a")
+    cache.origin.answer = None
+    cache.advance(9.9)
+    assert cache.ask("get a") == [None]
+    assert len(cache.origin.calls) == 1
+    cache.advance(0.1)
+    assert cache.ask("get a") == cache.ask("get a") == [None]
+    assert cache.store.get(b"a") == b"old"
+    assert len(cache.origin.calls) == 2
+    cache.origin.open[b"a"].callback(b"new")
+    assert cache.store.get(b"a") == b"new"
+    cache.advance(9.9)
+    cache.ask("get a")
+    assert len(cache.origin.calls) == 2
+    assert cache.store.deadline(b"a") == NOW + 50_000
+
+
+def test_while_the_origin_is_down_a_stale_value_is_served_until_it_is_gone() -> None:
+    cache = Cache(stale=30.0)
+    cache.origin.answer = lambda key: b"old"
+    cache.ask("get a")
+
+    def down(key: bytes) -> Any:
+        raise ConnectionError("down")
+
+    cache.origin.answer = down
+    for _ in range(29):
+        cache.advance(1.0)
+        for _ in range(5):
+            assert cache.ask("get a") == [None]
+        assert cache.store.get(b"a") == b"old"
+    assert len(cache.origin.calls) < 30, "a fault is not answered by asking more often"
+    cache.advance(11.0)
+    outcome = cache.ask("get a")
+    cache.advance(0)
+    assert outcome == ["LOADERR the origin failed: ConnectionError: down"]
+
+
+def test_a_refresh_replaces_no_value_that_a_client_wrote_and_drops_what_the_origin_dropped() -> None:
+    cache = Cache(stale=30.0)
+    cache.origin.answer = lambda key: b"old"
+    cache.ask("mget a b")
+    cache.origin.answer = None
+    cache.advance(10.0)
+    cache.ask("mget a b")
+    cache.store.put(b"a", b"written")
+    cache.origin.open[b"a"].callback(b"new")
+    cache.origin.open[b"b"].callback(None)
+    assert cache.store.get(b"a") == b"written"
+    assert cache.store.get(b"b") is None
+    cache.advance(10.0)
+    cache.ask("get a")
+    assert len(cache.origin.calls) == 4
+
+
+def test_a_value_that_took_long_is_fetched_a_little_early() -> None:
+    cache = Cache(beta=1.0, stale=30.0, ttl=100.0, timeout=60.0)
+    cache.ask("get a")
+    cache.advance(10.0)
+    cache.origin.open[b"a"].callback(b"value")
+    asked = 0
+    for second in range(100):
+        cache.advance(1.0)
+        cache.ask("get a")
+        if len(cache.origin.calls) > 1:
+            asked = second
+            break
+    assert 40 < asked < 99
+
+
+def test_what_a_loader_returns_must_be_bytes() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: "text"
+    outcome = cache.ask("get a")
+    cache.advance(0)
+    assert outcome == ["LOADERR the loader returned str, and must return bytes"]
+
+
+def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.storage_tier.loading.read_through.LOADING_NEGATIVES_MAX_COUNT", 3)
+    cache = Cache()
+    cache.origin.answer = lambda key: None
+    for key in "abcd":
+        cache.ask(f"get {key}")
+    cache.ask("mget b c d")
+    assert len(cache.origin.calls) == 4
+    cache.ask("get a")
+    assert len(cache.origin.calls) == 5
+
+
+def test_stopping_answers_all_who_wait_and_closes_the_loader() -> None:
+    cache = Cache(concurrency=1)
+    waiting = [cache.ask("get a"), cache.ask("get b")]
+    cache.loading.stop()
+    assert waiting == [["LOADERR the node is shutting down"]] * 2
+    assert cache.origin.closed
+    assert cache.origin.cancelled == [b"a"]
+
+
+class Factory:
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def loader(self, settings: Settings, reactor: Any) -> Any:
+        return self._loader
+
+
+def test_the_settings_name_the_loader() -> None:
+    origin = Origin()
+    factories = {"database": Factory(origin), "broken": Factory(object())}
+    assert loader_named(Settings(), factories, None) is None
+    assert loader_named(load_settings("", ["loading.loader=database"]), factories, None) is origin
+    with pytest.raises(ConfigurationError, match="'x' is unknown; known are: broken, database"):
+        loader_named(load_settings("", ["loading.loader=x"]), factories, None)
+    with pytest.raises(PluginError, match="no ILoader"):
+        loader_named(load_settings("", ["loading.loader=broken"]), factories, None)
+
+
+def test_clients_wait_for_their_key_alone_and_hear_of_faults_in_the_place_of_their_command() -> None:
+    client = EngineClient()
+    origin, clock = Origin(), Clock()
+    settings = LoadingSettings(ttl=10.0)
+    wall, rng = (lambda: NOW_MS / 1000), random.Random(1)
+    loading = Loading(origin, settings, keyspace=client.keyspace, clock=clock, wall=wall, rng=rng, changed=lambda: None)
+    loading.attach()
+    assert client.run("SET", "here", "v") == b"+OK\r\n"
+    assert client.run("GET", "here") == b"$1\r\nv\r\n"
+    assert client.raw(request("GET", "a") + request("GET", "here") + request("GET", "bad") + request("GET", "lacking")) == b""
+    origin.open[b"a"].callback(b"loaded")
+    origin.open[b"lacking"].callback(None)
+    assert client.raw(b"") == b""
+    origin.open[b"bad"].errback(ValueError("no"))
+    assert client.raw(b"") == b"$6\r\nloaded\r\n$1\r\nv\r\n-LOADERR the origin failed: ValueError: no\r\n$-1\r\n"
+    assert client.run("GET", "a") == b"$6\r\nloaded\r\n"
+    assert client.run("INCR", "number") == b""
+    origin.open[b"number"].callback(b"41")
+    assert client.raw(b"") == b":42\r\n"
+    assert client.failures == []

@@ -1,0 +1,101 @@
+"""Two sources of one store's missing keys: the second is asked for what the first did not have."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hypercache.storage_tier.loading.sources import InTurn
+from tests.store.stores import make
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.table import Command
+    from hypercache.store import Store
+
+
+class Source:
+    """Has some keys; it answers when the test says so."""
+
+    def __init__(self, **has: str) -> None:
+        self.has = has
+        self.asked: list[list[bytes]] = []
+        self.open: list[Callable[[str | None], None]] = []
+
+    def prepare(
+        self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]
+    ) -> bool:
+        missing = [key for request in requests for key in request[1:] if store.peek(key) is None]
+        if not missing:
+            return False
+        self.asked.append(missing)
+
+        def fetched(fault: str | None) -> None:
+            for key in missing:
+                if fault is None and key.decode() in self.has:
+                    store.put(key, self.has[key.decode()].encode())
+            done(fault)
+
+        self.open.append(fetched)
+        return True
+
+
+def ask(source: InTurn, store: Store, *keys: bytes) -> list[str | None]:
+    """Return where the outcome appears; at once where nothing is to be waited for."""
+    outcome: list[str | None] = []
+    if not source.prepare(store, [], [[b"get", *keys]], outcome.append):
+        outcome.append(None)
+    return outcome
+
+
+def test_the_second_is_asked_for_what_the_first_did_not_have() -> None:
+    store, first, second = make(), Source(a="1"), Source(b="2")
+    outcome = ask(InTurn(first, second), store, b"a", b"b", b"c")
+    assert (outcome, second.asked) == ([], [])
+    first.open.pop()(None)
+    assert (outcome, second.asked) == ([], [[b"b", b"c"]])
+    second.open.pop()(None)
+    assert outcome == [None]
+    assert (store.get(b"a"), store.get(b"b"), store.get(b"c")) == (b"1", b"2", None)
+
+
+def test_the_second_is_not_asked_where_the_first_had_everything() -> None:
+    store, first, second = make(), Source(a="1"), Source(a="2")
+    outcome = ask(InTurn(first, second), store, b"a")
+    first.open.pop()(None)
+    assert outcome == [None]
+    assert second.asked == []
+    assert store.get(b"a") == b"1"
+
+
+def test_where_the_first_fails_nobody_is_asked_instead() -> None:
+    store, first, second = make(), Source(), Source(a="2")
+    outcome = ask(InTurn(first, second), store, b"a")
+    first.open.pop()("TRYAGAIN")
+    assert outcome == ["TRYAGAIN"]
+    assert second.asked == []
+
+
+def test_a_fault_of_the_second_is_told() -> None:
+    store, first, second = make(), Source(), Source()
+    outcome = ask(InTurn(first, second), store, b"a")
+    first.open.pop()(None)
+    second.open.pop()("LOADERR")
+    assert outcome == ["LOADERR"]
+
+
+def test_nobody_waits_for_what_is_here_and_the_second_alone_may_have_to_be_asked() -> None:
+    class Content(Source):
+        """A source for which nothing is ever missing."""
+
+        def prepare(self, *arguments: Any) -> bool:
+            return False
+
+    store, second = make(), Source(b="2")
+    store.put(b"a", b"1")
+    assert ask(InTurn(Source(), second), store, b"a") == [None]
+    outcome = ask(InTurn(Content(), second), store, b"b")
+    assert outcome == []
+    second.open.pop()(None)
+    assert outcome == [None]
+    assert store.get(b"b") == b"2"

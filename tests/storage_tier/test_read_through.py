@@ -1,0 +1,335 @@
+"""From storage nodes into a node's stores: coalesced, never beating what is there, refused where nobody can say."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from hypercache.errors import BackendRefusedError, BackendUnavailableError
+from hypercache.slots import SLOTS, slot_of
+from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier.read_through import UNREADABLE
+from hypercache.storage_tier.server.reads import AWAY, Serving
+from hypercache.wire.messages import Command, CommandReply, GenericError
+from tests.storage_tier.nodes import NOW_MS, Context, Node, StorageNode, ThreadlessReactor
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+MS = 1 << 80
+OLD = (NOW_MS - 1000) * MS
+
+
+@pytest.fixture
+def reactor() -> ThreadlessReactor:
+    return ThreadlessReactor()
+
+
+@pytest.fixture
+def one(reactor: ThreadlessReactor) -> StorageNode:
+    return StorageNode(reactor)
+
+
+@pytest.fixture
+def other(reactor: ThreadlessReactor) -> StorageNode:
+    return StorageNode(reactor)
+
+
+@pytest.fixture
+def node(tmp_path: Path, reactor: ThreadlessReactor, one: StorageNode, other: StorageNode) -> Iterator[Node]:
+    node = Node(tmp_path / "queue", reactor, one, other)
+    know_floors(node)
+    yield node
+    node.kill()
+
+
+def keep(storage: StorageNode, key: bytes, value: bytes | None, stamp: int = OLD, deadline: int = 0) -> None:
+    storage.backend.write([StoredRecord("default", key, value, deadline, stamp)])
+
+
+def know_floors(node: Node) -> None:
+    """Have a node ask for the floors of its default store, as it does once over each link."""
+    told: list[Any] = []
+    for link in node.links.values():
+        asking = node.reading._floor_of(link, node.store)
+        assert asking is not None
+        asking.addCallback(told.append)
+    node.until(lambda: len(told) == len(node.links))
+
+
+def wait_for(node: Node, answers: list[Any]) -> None:
+    node.until(lambda: answers)
+
+
+def got(node: Node, *keys: bytes) -> list[str | None]:
+    told = node.get(*keys)
+    node.until(lambda: told)
+    return told
+
+
+def test_a_missing_key_is_fetched_under_its_own_stamp_and_deadline(node: Node, one: StorageNode) -> None:
+    keep(one, b"k", b"v", deadline=NOW_MS + 5000)
+    assert got(node, b"k") == [None]
+    record = node.store.record(b"k")
+    assert record is not None
+    assert (record.value, record.deadline, record.stamp) == (b"v", NOW_MS + 5000, OLD)
+    # Now it is here, and nobody is asked any more.
+    assert node.get(b"k") == [None]
+    assert len(one.backend.reads) == 1
+    # What came from there is not brought there.
+    node.changes.drain()
+    assert not node.queue.is_pending("default", b"k")
+
+
+def test_of_two_storage_nodes_the_later_stamp_counts(node: Node, one: StorageNode, other: StorageNode) -> None:
+    keep(one, b"k", b"old")
+    keep(other, b"k", b"new", OLD + 1)
+    keep(one, b"d", b"old")
+    keep(other, b"d", None, OLD + 1)
+    assert got(node, b"k", b"d") == [None]
+    assert node.store.get(b"k") == b"new"
+    assert node.store.get(b"d") is None
+    assert node.store.tombstone(b"d") == OLD + 1
+
+
+def test_one_request_is_under_way_for_a_key_at_a_time(node: Node, one: StorageNode, other: StorageNode) -> None:
+    keep(one, b"k", b"v")
+    one.backend.held = []
+    told = [node.get(b"k") for _ in range(20)] + [node.get(b"k", b"l")]
+    node.until(lambda: one.backend.held)
+    told += [node.get(b"k", b"l"), node.get(b"l", b"m")]
+    node.until(lambda: one.backend.held and len(one.backend.held) == 2)
+    assert told == [[]] * 23
+    one.backend.release()
+    node.until(lambda: all(told))
+    assert told == [[None]] * 23
+    # What is missing in one turn is asked for at once.
+    assert one.backend.reads == [[b"k", b"l"], [b"m"]]
+
+
+def test_what_is_fetched_never_beats_what_came_meanwhile(node: Node, one: StorageNode) -> None:
+    for key in (b"written", b"deleted", b"flushed"):
+        keep(one, key, b"old")
+    one.backend.held = []
+    told = [node.get(key) for key in (b"written", b"deleted", b"flushed")]
+    node.until(lambda: one.backend.held)
+    node.store.flush()
+    node.store.put(b"written", b"new")
+    node.store.put(b"deleted", b"new")
+    node.store.delete(b"deleted")
+    one.backend.release()
+    node.until(lambda: all(told))
+    assert node.store.get(b"written") == b"new"
+    assert node.store.get(b"deleted") is None
+    assert node.store.get(b"flushed") is None
+
+
+def test_what_was_deleted_meanwhile_stays_deleted_in_a_node_that_keeps_no_tombstones(node: Node, one: StorageNode) -> None:
+    node.keyspace.alone = True
+    keep(one, b"k", b"old")
+    one.backend.held = []
+    told = node.get(b"k")
+    node.until(lambda: one.backend.held)
+    node.store.put(b"k", b"new")
+    node.store.delete(b"k")
+    one.backend.release()
+    node.until(lambda: told)
+    assert node.store.get(b"k") is None
+
+
+def test_a_deletion_on_its_way_to_storage_is_not_asked_for(node: Node, one: StorageNode, other: StorageNode) -> None:
+    for storage in (one, other):
+        storage.backend.fault = BackendUnavailableError("down")
+    node.put(b"k", b"v")
+    node.delete(b"k")
+    assert node.get(b"k") == [None]
+    assert one.backend.reads == other.backend.reads == []
+
+
+def test_what_has_expired_there_is_not_brought_back(node: Node, one: StorageNode) -> None:
+    keep(one, b"k", b"v", deadline=NOW_MS)
+    assert got(node, b"k") == [None]
+    assert node.store.get(b"k") is None
+
+
+def test_one_storage_node_suffices_and_without_any_nobody_knows(node: Node, one: StorageNode, other: StorageNode) -> None:
+    keep(one, b"k", b"v")
+    other.backend.fault = BackendUnavailableError("down")
+    assert got(node, b"k") == [None]
+    assert node.store.get(b"k") == b"v"
+    one.backend.fault = BackendUnavailableError("down")
+    assert got(node, b"l") == [UNREADABLE]
+    node.links[100].cut()
+    node.links[101].cut()
+    assert got(node, b"m") == [UNREADABLE]
+    # A key that is here needs nobody.
+    assert node.get(b"k") == [None]
+    # And one that was not to be had is asked for again.
+    one.backend.fault = None
+    node.links[100] = one.link()
+    assert got(node, b"m") == [None]
+
+
+def test_an_answer_that_fits_no_frame_is_asked_for_in_parts(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+    small = StorageNode(reactor, max_frame=10_000)
+    node = Node(tmp_path / "small", reactor, small)
+    keys = [b"%d" % number for number in range(20)]
+    for key in keys:
+        keep(small, key, b"v" * 3000)
+    assert got(node, *keys) == [None]
+    assert all(node.store.get(key) == b"v" * 3000 for key in keys)
+    node.kill()
+
+
+def test_a_value_that_no_frame_takes_is_read_and_brought_by_itself(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+    small = StorageNode(reactor, max_frame=10_000)
+    node = Node(tmp_path / "small", reactor, small)
+    value = b"0123456789" * 100_000
+    kept = {b"{t}1": b"v", b"{t}long": value, b"{t}z": b"v"}
+    for key in kept:
+        keep(small, key, kept[key])
+    assert got(node, *kept) == [None]
+    assert {key: node.store.get(key) for key in kept} == kept
+    node.store.discard_all()
+    brought(node, [b"{t}"], 256)
+    assert {key: node.store.get(key) for key in kept} == kept
+    node.kill()
+
+
+def test_one_value_may_take_longer_than_the_timeout(
+    node: Node, one: StorageNode, other: StorageNode, reactor: ThreadlessReactor
+) -> None:
+    keep(one, b"long", b"v")
+    one.backend.held, other.backend.held = [], []
+    told = node.get(b"long")
+    node.until(lambda: one.backend.held)
+    # The timeout is 5 seconds.
+    reactor.pump([1.0] * 15)
+    assert told == []
+    one.backend.release()
+    other.backend.release()
+    node.until(lambda: told)
+    assert told == [None]
+    assert node.store.get(b"long") == b"v"
+    one.backend.held, other.backend.held = [], []
+    told = node.get(b"short", b"shorter")
+    reactor.pump([1.0] * 6)
+    assert told == [UNREADABLE]
+
+
+def brought(node: Node, tags: list[bytes], count: int) -> int:
+    """Bring slots; return how many times a storage node was asked."""
+    places = [(slot_of(tag), b"") for tag in tags]
+    for times in range(1, 100):
+        told: list[Any] = []
+        node.reading.scan(node.store, places, count).addCallback(told.append)
+        wait_for(node, told)
+        places, _ = told[0]
+        if not places:
+            return times
+    raise AssertionError("there is always more")
+
+
+def test_slots_whose_records_fit_no_frame_together_are_brought_in_parts(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+    small = StorageNode(reactor, max_frame=10_000)
+    node = Node(tmp_path / "small", reactor, small)
+    keys = [b"{%d}%d" % (slot, number) for slot in range(5) for number in range(7)]
+    for key in keys:
+        keep(small, key, b"v" * 3000)
+    assert brought(node, [b"{%d}" % slot for slot in range(5)], 256) < 7
+    assert all(node.store.get(key) == b"v" * 3000 for key in keys)
+    node.kill()
+
+
+def test_a_slot_is_brought_whole_with_its_deletions_behind_the_floor(node: Node, one: StorageNode, other: StorageNode) -> None:
+    for number in range(25):
+        for storage in (one, other):
+            keep(storage, b"{t}%d" % number, None if number % 5 == 0 else b"v", OLD + number)
+            storage.backend.known_floors["default"] = OLD + 2
+    # Over new links floors are asked for anew.
+    node.links = {node_id: storage.link(node_id) for node_id, storage in node.storage.items()}
+    brought(node, [b"{t}"], 7)
+    assert node.store.floor == OLD + 2
+    found = {number: node.store.get(b"{t}%d" % number) for number in range(25)}
+    assert found == {number: None if number < 3 or number % 5 == 0 else b"v" for number in range(25)}
+    assert node.store.tombstone(b"{t}20") == OLD + 20
+
+
+def serve(storage: StorageNode, commands: bytes, *, member: bool = True) -> Any:
+    context: Any = Context(member)
+    answers: list[Any] = []
+    answer = storage.serving.handle(context, Command(2, 0, "", commands))
+    if isinstance(answer, GenericError | CommandReply):
+        return answer
+    answer.addCallback(answers.append)
+    return answers[0]
+
+
+def test_a_storage_node_answers_what_it_was_asked_and_nothing_else(one: StorageNode) -> None:
+    keep(one, b"k", b"v")
+    answer = serve(one, b"*3\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n$1\r\nx\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n")
+    head = OLD.to_bytes(16, "big") + bytes(8) + b"\0"
+    assert answer.replies == b"*2\r\n$26\r\n" + head + b"v\r\n$-1\r\n-ERR a storage node runs no GET\r\n"
+    for bad in (b"*1\r\n$16\r\nHYPERCACHE.FETCH\r\n", b"*4\r\n$16\r\nHYPERCACHE.PARTS\r\n$1\r\n5\r\n$1\r\nx\r\n$0\r\n\r\n"):
+        assert serve(one, bad).replies.startswith(b"-ERR")
+    assert isinstance(serve(one, b"*1\r\n$4\r\nPI"), GenericError)
+    assert isinstance(serve(one, b"*2\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n", member=False), GenericError)
+    assert isinstance(one.serving, Serving)
+
+
+def test_a_backend_that_cannot_be_read_says_whether_to_ask_again(one: StorageNode) -> None:
+    fetch = b"*2\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n"
+    one.backend.fault = BackendUnavailableError("down")
+    assert serve(one, fetch).replies == b"-" + AWAY.encode() + b"\r\n"
+    one.backend.fault = BackendRefusedError("no rights")
+    assert serve(one, fetch).replies.startswith(b"-ERR")
+
+
+def test_a_quorum_store_takes_only_what_it_knows_nothing_of(node: Node, one: StorageNode, other: StorageNode) -> None:
+    store = node.store
+    held = [node.put(b"held", b"acknowledged"), node.put(b"gone", b"v")]
+    node.until(lambda: all(held))
+    node.delete(b"gone")
+    node.level()
+    # A primary that had a fast clock told the storage tier alone, and died.
+    late = store.next_stamp() + 1000 * MS
+    store.level, store.owned = "quorum", bytearray(b"\1" * SLOTS)
+    store.owned[slot_of(b"theirs")] = 0
+    for storage in (one, other):
+        for key in (b"held", b"gone", b"lost", b"theirs"):
+            keep(storage, key, b"from the tier", late)
+    # No reader waits for the storage tier.
+    assert node.get(b"lost") == [None]
+    assert one.backend.reads == other.backend.reads == []
+    fetched: list[Any] = []
+    node.reading.fetch(store, [b"held", b"gone", b"lost", b"theirs"]).addCallback(fetched.append)
+    node.until(lambda: fetched)
+    assert [store.get(key) for key in (b"held", b"gone", b"lost", b"theirs")] == [b"acknowledged", None, b"from the tier", None]
+    # The storage tier hears of what counts.
+    node.changes.drain()
+    node.level()
+    for storage in (one, other):
+        assert [storage.backend.records["default", key].value for key in (b"held", b"gone")] == [b"acknowledged", None]
+
+
+@pytest.mark.parametrize("fault", [BackendUnavailableError("away"), BackendRefusedError("no rights")])
+def test_a_tier_that_is_away_for_long_is_told_in_few_lines(
+    node: Node, one: StorageNode, other: StorageNode, reactor: ThreadlessReactor, fault: Exception
+) -> None:
+    one.backend.fault = other.backend.fault = fault
+    with capturedLogs() as events:
+        for number in range(300):
+            assert got(node, b"%d" % number) == [UNREADABLE]
+            if not number % 10:
+                node.put(b"w%d" % number, b"v")
+            reactor.turn(0.1)
+        one.backend.fault = other.backend.fault = None
+        node.level()
+        assert got(node, b"k") == [None]
+    # Of the node: reading, and writing to each of two; of each of these: reading and writing. A line as it begins, one as it ends.
+    lines = [formatEvent(event) for event in events]
+    assert len(lines) == 14, "\n".join(lines)
+    assert sum("again" in line for line in lines) == 7

@@ -1,0 +1,127 @@
+"""What a storage node takes, what it refuses, and when it answers."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from zope.interface.verify import verifyObject
+
+from hypercache.changes.message_builder import FLUSH_COMMAND
+from hypercache.errors import BackendRefusedError, BackendUnavailableError
+from hypercache.interfaces import IMessageHandler, IReplicator
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.wire import Extension, More, Operation, Status
+from hypercache.wire.messages import ReplicateData
+from tests.storage_tier.nodes import NOW_MS, StorageNode
+
+STAMP = NOW_MS << 80 | 7
+SECOND = 10**9
+
+
+@pytest.fixture
+def storage() -> StorageNode:
+    return StorageNode(Clock())
+
+
+def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", ttl: int = 0, stamp: int = STAMP) -> list[Any]:
+    """Have a member tell a change; return its answer when there is one."""
+    message = ReplicateData(operation, ttl, "", key, value)
+    answer = storage.intake.apply(message, Extension(1, stamp=stamp), NOW_MS, member=True)
+    answers: list[Any] = []
+    if isinstance(answer, Deferred):
+        answer.addCallback(lambda response: answers.append(response.status))
+    else:
+        answers.append(answer.status)
+    return answers
+
+
+def test_they_are_what_links_expect(storage: StorageNode) -> None:
+    assert verifyObject(IReplicator, storage.intake)
+    assert verifyObject(IMessageHandler, storage.serving)
+
+
+def test_compiled_code_is_given_no_store_for_a_base_peers_sets(storage: StorageNode) -> None:
+    assert ReplicateHandler(storage.intake).store_of_stranger(SimpleNamespace(member=False), b"default", NOW_MS) is None
+
+
+def test_the_changes_of_one_read_are_one_write_and_answered_when_the_backend_has_them(storage: StorageNode) -> None:
+    storage.backend.held = []
+    answers = [tell(storage, Operation.SET, b"%d" % number, b"v") for number in range(50)]
+    answers.append(tell(storage, Operation.DELETE, b"0", stamp=STAMP + 1))
+    storage.intake.poke()
+    assert answers == [[]] * 51
+    flushed: list[Any] = []
+    storage.intake.flush().addCallback(flushed.append)
+    assert not flushed
+    storage.backend.release()
+    assert storage.backend.writes == [51]
+    assert answers == [[Status.SUCCESS]] * 51
+    assert flushed
+    assert storage.intake.records == 51
+
+
+def test_a_long_read_is_written_in_batches(storage: StorageNode) -> None:
+    for number in range(250):
+        tell(storage, Operation.SET, b"%d" % number, b"v")
+    assert storage.backend.writes == [100, 100]
+    storage.intake.poke()
+    assert storage.backend.writes == [100, 100, 50]
+
+
+def test_deadlines_count_from_the_stamp(storage: StorageNode) -> None:
+    tell(storage, Operation.SET, b"k", b"v", ttl=5 * SECOND + 1, stamp=(NOW_MS - 1000) << 80)
+    storage.intake.poke()
+    assert storage.backend.records["default", b"k"].deadline == NOW_MS - 1000 + 5001
+
+
+def test_a_flush_is_a_floor_behind_what_came_before_it(storage: StorageNode) -> None:
+    told = tell(storage, Operation.SET, b"k", b"v")
+    assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND, stamp=STAMP + 5) == [Status.SUCCESS]
+    assert told == [Status.SUCCESS]
+    assert storage.backend.known_floors == {"default": STAMP + 5}
+
+
+def test_an_eviction_is_no_deletion(storage: StorageNode) -> None:
+    message = ReplicateData(Operation.DELETE, 0, "", b"k", b"")
+    extension = Extension(1, stamp=STAMP + 1, more=More(follows=STAMP))
+    answer: Any = storage.intake.apply(message, extension, NOW_MS, member=True)
+    assert answer.status == Status.SUCCESS
+    storage.intake.poke()
+    assert storage.backend.records == {}
+
+
+def test_what_cannot_stand_alone_is_asked_for_whole(storage: StorageNode) -> None:
+    assert tell(storage, Operation.EXPIRE, b"k", ttl=SECOND) == [Status.RETRY_LATER]
+    assert tell(storage, Operation.APPLY, b"k", b"*1\r\n$4\r\nINCR\r\n") == [Status.ERROR]
+    assert tell(storage, 9, b"k") == [Status.ERROR]
+
+
+def test_strangers_and_changes_without_a_stamp_are_refused(storage: StorageNode) -> None:
+    message = ReplicateData(Operation.SET, 0, "", b"k", b"v")
+    for extension, member in ((None, True), (Extension(1), True), (Extension(1, stamp=STAMP), False)):
+        answer: Any = storage.intake.apply(message, extension, NOW_MS, member=member)
+        assert answer.status == Status.ERROR
+    storage.intake.poke()
+    assert storage.backend.writes == []
+
+
+def test_a_stamp_too_far_ahead_is_put_off_and_counted(storage: StorageNode) -> None:
+    assert tell(storage, Operation.SET, b"k", b"v", stamp=(NOW_MS + 60_001) << 80) == [Status.RETRY_LATER]
+    assert storage.intake.skewed == 1
+
+
+@pytest.mark.parametrize(
+    ("fault", "status"), [(BackendUnavailableError("away"), Status.RETRY_LATER), (BackendRefusedError("no rights"), Status.ERROR)]
+)
+def test_what_the_backend_cannot_take_is_said(storage: StorageNode, fault: Exception, status: Status) -> None:
+    storage.backend.fault = fault
+    told = tell(storage, Operation.SET, b"k", b"v")
+    storage.intake.poke()
+    assert told == [status]
+    assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND) == [status]
+    assert storage.intake.records == 0
+    assert storage.intake.put_off == 1

@@ -1,0 +1,324 @@
+"""Who writes faster than the storage tier takes it waits; he is refused only where it takes nothing, and told why."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.errors import BackendUnavailableError
+from hypercache.limits import STORAGE_WAITING_MAX_BYTES, STORAGE_WAITING_MAX_COUNT, STORAGE_WAITING_MAX_SECONDS
+from hypercache.resp.execution.local_run import NOT_YET
+from hypercache.resp.replies import OK, error
+from hypercache.slots import SLOTS, slot_of
+from hypercache.storage_tier import StoredRecord
+from hypercache.storage_tier.write_behind.blocked_writes import Room
+from hypercache.storage_tier.write_behind.service import NOT_KEPT, REFUSED
+from tests.storage_tier.nodes import NOW_MS, StorageNode, ThreadlessReactor
+from tests.storage_tier.tier_nodes import TierNode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+VALUE = b"x" * 1000
+MEMORY = ("memory.maxmemory=600000", "memory.policy=lru")
+
+
+@pytest.fixture
+def reactor() -> ThreadlessReactor:
+    return ThreadlessReactor()
+
+
+@pytest.fixture
+def storage(reactor: ThreadlessReactor) -> StorageNode:
+    return StorageNode(reactor)
+
+
+@pytest.fixture
+def start(tmp_path: Path, reactor: ThreadlessReactor, storage: StorageNode) -> Iterator[Callable[..., TierNode]]:
+    """Return a function that starts a node, in sync with its storage node."""
+    nodes: list[TierNode] = []
+
+    def make(*overrides: str) -> TierNode:
+        node = TierNode(tmp_path / "node", reactor, *overrides)
+        nodes.append(node)
+        node.know(100, storage)
+        node.own(1)
+        node.level()
+        return node
+
+    yield make
+    for node in nodes:
+        node.stop()
+
+
+def sets(count: int, name: bytes = b"k") -> list[list[bytes]]:
+    # Of one slot: each takes memory of its own.
+    return [[b"set", b"{slot}%b%d" % (name, number), VALUE] for number in range(count)]
+
+
+def test_one_run_may_write_more_than_memory_holds(start: Callable[..., TierNode], storage: StorageNode) -> None:
+    node = start(*MEMORY)
+    told = node.run(*sets(1500))
+    assert told == []
+    assert len(node.tier.queue.room) == 1
+    node.until(lambda: told)
+    assert told == [OK] * 1500
+    # The bound, the share for a node's own writes, and what one turn brings.
+    assert node.keyspace.peak_bytes < 680_000
+    node.level()
+    assert len(storage.backend.records) > 1500
+    assert not node.store._pinned
+
+
+@pytest.mark.parametrize("max_frame", [1 << 20, 50_000], ids=["in one frame", "in many"])
+def test_one_run_may_read_more_than_memory_holds(start: Callable[..., TierNode], storage: StorageNode, max_frame: int) -> None:
+    node = start(*MEMORY)
+    node.replies(*sets(1500))
+    node.level()
+    storage.serving._max_frame = max_frame
+    # As the second one begins, memory is full of what the first has left.
+    for _ in range(2):
+        assert node.replies(*([b"get", key] for _, key, _ in sets(1500))) == [VALUE] * 1500
+    assert node.keyspace.peak_bytes < 680_000
+    assert not node.store._pinned
+
+
+def test_what_is_read_next_gives_way_to_what_is_read_now(start: Callable[..., TierNode]) -> None:
+    node = start(*MEMORY)
+    value, names = VALUE * 95, [b"{slot}%d" % number for number in range(8)]
+    node.replies(*([b"set", name, value] for name in names))
+    node.level()
+    for name in names:
+        node.replies([b"get", name])
+    # What the first one lacks memory for is what the others are about to read.
+    names.sort(key=lambda name: node.store.peek(name) is not None)
+    assert node.keyspace.used_bytes() > 7 * 95_000
+    assert node.replies(*([b"get", name] for name in names)) == [value] * 8
+
+
+def test_what_no_client_waits_for_is_read_though_clients_fill_memory(start: Callable[..., TierNode], storage: StorageNode) -> None:
+    node = start("memory.maxmemory=600000")
+    names = [b"{slot}%d" % number for number in range(4)]
+    storage.backend.write([StoredRecord("default", name, VALUE * 250, 0, NOW_MS << 80) for name in names])
+    # Nothing may be evicted: behind the first three there is no room.
+    told = node.run(*([b"get", name] for name in names[:3]))
+    fetched: list[None] = []
+    node.tier.reading.fetch(node.store, names[3:]).addCallback(fetched.append)
+    node.until(lambda: told and fetched)
+    assert told == [VALUE * 250] * 3
+    assert node.store.get(names[3]) == VALUE * 250
+
+
+def test_nobody_is_refused_while_a_slow_tier_takes_something(
+    start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
+) -> None:
+    node = start(*MEMORY, "storage.timeout=5")
+    storage.backend.held = []
+    told = [node.run(*sets(100, b"%d:" % client)) for client in range(20)]
+
+    def release_one() -> bool:
+        # A batch takes three turns: more than half of the time for which the tier may take nothing.
+        reactor.advance(1)
+        held = storage.backend.held
+        if held:
+            held.pop(0)()
+        return all(told)
+
+    began = reactor.seconds()
+    node.until(release_one)
+    assert told == [[OK] * 100] * 20
+    assert reactor.seconds() - began > 20
+    storage.backend.release()
+
+
+def test_a_tier_that_takes_nothing_has_writes_refused_with_the_reason(
+    start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
+) -> None:
+    node = start(*MEMORY, "storage.timeout=10")
+    storage.backend.fault = BackendUnavailableError("down")
+    told = node.run(*sets(900))
+    began = reactor.seconds()
+    node.until(lambda: told)
+    assert 10 <= reactor.seconds() - began < 11
+    kept = told.count(OK)
+    assert 100 < kept < 600
+    assert set(told[kept:]) == {
+        error("OOM there is no room, and the storage tier has taken nothing for 10 seconds: storage node 100 says: retry later")
+    }
+    # Now everybody hears it at once.
+    began = reactor.seconds()
+    told = node.run(*sets(2, b"l"))
+    node.until(lambda: told)
+    assert reactor.seconds() - began < 0.1
+    # What takes no memory goes on, and what was written before is there.
+    assert node.run([b"get", b"{slot}k0"]) == [VALUE]
+    storage.backend.fault = None
+    node.level()
+    told = node.run(*sets(900, b"late"))
+    node.until(lambda: told)
+    assert told == [OK] * 900
+
+
+def test_a_tier_that_cannot_be_reached_is_named_as_the_reason(start: Callable[..., TierNode]) -> None:
+    node = start(*MEMORY)
+    node.links[100].cut()
+    told = node.run(*sets(900))
+    node.until(lambda: told)
+    assert told[-1].endswith(b": storage node 100 cannot be reached\r\n")
+
+
+def test_writes_wait_for_a_queue_that_is_full(
+    start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
+) -> None:
+    node = start("storage.queue=10", "storage.timeout=3")
+    storage.backend.held = []
+    first = node.run(*sets(10))
+    node.until(lambda: first)
+    # Reads go on.
+    assert node.run([b"get", b"{slot}k1"]) == [VALUE]
+    told = node.run([b"set", b"l", b"v"])
+    reactor.advance(1)
+    node.changes.drain()
+    assert told == []
+    storage.backend.release()
+    node.until(lambda: told)
+    assert told == [OK]
+
+
+def test_what_is_asked_for_by_another_node_is_given_back_before_that_gives_up(
+    start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
+) -> None:
+    node = start(*MEMORY, "storage.timeout=30")
+    told = node.run([b"set", b"here", b"v"])
+    node.level()
+    storage.backend.held = []
+    told = node.run(*sets(900), [b"get", b"here"], until=reactor.seconds() + 1)
+    node.until(lambda: told)
+    kept = told.count(OK)
+    assert 100 < kept < 600
+    # A read behind a write that has not run must not run either.
+    assert told[kept:] == [error(NOT_YET)] * (901 - kept)
+    assert not node.store._pinned
+    storage.backend.release()
+    told = node.run(*sets(900)[kept:])
+    node.until(lambda: told)
+    assert told == [OK] * (900 - kept)
+
+
+def test_without_eviction_a_full_memory_refuses_at_once(start: Callable[..., TierNode], storage: StorageNode) -> None:
+    node = start("memory.maxmemory=600000")
+    storage.backend.held = []
+    told = node.run(*sets(900))
+    node.until(lambda: told)
+    assert told[-1] == b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"
+    storage.backend.release()
+
+
+def test_copies_of_other_nodes_records_leave_room_for_a_nodes_own(start: Callable[..., TierNode]) -> None:
+    node = start(*MEMORY)
+    owned = bytearray(SLOTS)
+    owned[slot_of(b"{slot}")] = 1
+    node.keyspace.own_slots(lambda store: owned)
+    node.tier.owned_changed()
+    copies = 0
+    while node.keyspace.make_room(node.store):
+        node.store.apply_put(b"{copy}%d" % copies, VALUE, 0, (NOW_MS << 80) + copies)
+        copies += 1
+    told = node.run(*sets(300))
+    node.until(lambda: told)
+    assert told == [OK] * 300
+    assert node.keyspace.peak_bytes < 680_000
+    told = node.run(*([b"get", key] for _, key, _ in sets(300)))
+    node.until(lambda: told)
+    assert told == [VALUE] * 300
+    assert node.store.count_in_slot(slot_of(b"{copy}")) == copies
+
+
+def test_while_the_disk_of_the_queue_fails_writes_are_refused_before_they_run(
+    start: Callable[..., TierNode], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = start()
+    working = node.tier.queue._file.change
+
+    def failing(*args: object) -> None:
+        raise BackendUnavailableError("the disk is full")
+
+    monkeypatch.setattr(node.tier.queue._file, "change", failing)
+    first = node.put(b"k", b"v")
+    node.until(lambda: first)
+    assert first == [error(NOT_KEPT)]
+    told = node.run([b"set", b"k", b"refused"], [b"get", b"k"])
+    node.until(lambda: told)
+    assert told == [error(REFUSED), b"v"]
+    monkeypatch.setattr(node.tier.queue._file, "change", working)
+    node.level()
+    told = node.put(b"k", b"later")
+    node.until(lambda: told)
+    assert told == [OK]
+
+
+class Waiters:
+    """Who waits for room, which there is when the test says so."""
+
+    def __init__(self, reactor: ThreadlessReactor, timeout: float = 5.0) -> None:
+        self.reactor = reactor
+        self.room = Room(timeout=timeout, trouble=lambda: "why", clock=reactor)
+        self.open = 0
+        self.told: list[str | None] = []
+
+    def has_room(self) -> bool:
+        return self.open > 0
+
+    def wait(self, size: int = 0) -> None:
+        def done(line: str | None) -> None:
+            self.open -= line is None
+            self.told.append(line)
+
+        self.room.wait(self.has_room, done, size=size)
+
+
+def test_so_many_wait_and_no_more(reactor: ThreadlessReactor) -> None:
+    waiters = Waiters(reactor)
+    for _ in range(STORAGE_WAITING_MAX_COUNT + 1):
+        waiters.wait()
+    reactor.advance(0)
+    assert waiters.told == ["OOM too much waits already for the storage tier to take something"]
+    waiters.open = 3
+    waiters.room.look()
+    assert waiters.told[1:] == [None] * 3
+    assert len(waiters.room) == STORAGE_WAITING_MAX_COUNT - 3
+
+
+def test_so_many_bytes_wait_and_one_run_however_long(reactor: ThreadlessReactor) -> None:
+    waiters = Waiters(reactor)
+    waiters.wait(STORAGE_WAITING_MAX_BYTES + 1)
+    waiters.wait(1)
+    reactor.advance(0)
+    assert len(waiters.told) == len(waiters.room) == 1
+    waiters.open = 1
+    waiters.room.look()
+    waiters.wait(STORAGE_WAITING_MAX_BYTES - 1)
+    waiters.wait(1)
+    reactor.advance(0)
+    assert len(waiters.room) == 2
+
+
+def test_nobody_waits_for_ever_for_a_tier_that_makes_no_room(reactor: ThreadlessReactor) -> None:
+    waiters = Waiters(reactor)
+    waiters.wait()
+    for _ in range(int(STORAGE_WAITING_MAX_SECONDS)):
+        assert waiters.told == []
+        waiters.room.look()
+        reactor.pump([0.1] * 10)
+    reactor.pump([0.1] * 5)
+    assert waiters.told == ["OOM the storage tier is too slow: 60 seconds have made no room"]
+
+
+def test_room_that_something_else_makes_is_seen_soon(reactor: ThreadlessReactor) -> None:
+    waiters = Waiters(reactor)
+    waiters.wait()
+    waiters.open = 1
+    reactor.pump([0.05] * 3)
+    assert waiters.told == [None]

@@ -1,0 +1,235 @@
+"""Long values that change in small steps: little is written for each, and nothing that was acknowledged is lost."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.errors import BackendUnavailableError
+from hypercache.limits import STORAGE_LONG_MIN_SECONDS
+from hypercache.raft_stores.applier import Applier
+from hypercache.values import decoded, encoded
+from tests.storage_tier.nodes import COMMANDS, NOW_MS, Node, StorageNode, ThreadlessReactor
+from tests.storage_tier.write_behind.test_service import reactor, start, wait_for
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["reactor", "start"]
+
+LONG = 4000
+
+
+def broken(command: str, failure: Exception) -> None:
+    raise failure
+
+
+APPLIER = Applier(broken)
+
+
+def run(node: Node, *request: object) -> list[str | None]:
+    """Run a command that changes a value, as a client's; return what the client is told (`Node.put`)."""
+    arguments = [each if isinstance(each, bytes) else str(each).encode() for each in request]
+    node.keyspace.advance(NOW_MS + int(node.reactor.seconds() * 1000))
+    APPLIER.begin(1)
+    (reply,) = APPLIER.run(node.store, 2, [arguments])
+    assert not reply.startswith(b"-"), reply
+    return node.held("set", *arguments[1:])
+
+
+def fill(node: Node) -> None:
+    """Have a long list, which storage nodes have as it is, and were brought just now."""
+    wait_for(node, run(node, "rpush", "list", *range(LONG)))
+    wait_for(node, run(node, "rpush", "list", LONG))
+    node.level()
+
+
+def held_by(node: Node, key: bytes = b"list") -> bytes | None:
+    value = node.store.peek(key)
+    return None if value is None else encoded(value)
+
+
+def kept_by(storage: StorageNode, key: bytes = b"list") -> bytes | None:
+    record = storage.backend.records.get(("default", key))
+    return None if record is None else record.value
+
+
+def written_to(storage: StorageNode) -> list[int]:
+    """Return a list that grows by the size of each value that a backend is to write."""
+    sizes: list[int] = []
+    write = storage.backend.write
+
+    def noted(records: object) -> object:
+        sizes.extend(len(record.value or b"") for record in records)  # type: ignore[attr-defined]
+        return write(records)  # type: ignore[arg-type]
+
+    storage.backend.write = noted  # type: ignore[method-assign,assignment]
+    return sizes
+
+
+def test_a_long_list_that_is_pushed_to_is_written_once_a_while(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    added = []
+    change = node.queue._file.change
+    node.queue._file.change = lambda new, dropped: (added.extend(new), change(new, dropped))  # type: ignore[method-assign,func-returns-value]
+    sizes = written_to(storage)
+    for number in range(1000):
+        told = run(node, "rpush", "list", number)
+        node.until(lambda: told)  # noqa: B023
+        reactor.turn(0.005)
+    seconds = 5 / STORAGE_LONG_MIN_SECONDS
+    assert len(sizes) <= seconds + 2
+    # A whole value for each time that it is brought, at most one beside it, and steps of some 100 bytes.
+    assert sum(len(queued.record.value or b"") for queued in added) < (2 * seconds + 3) * max(sizes) + 1000 * 100
+    node.level()
+    assert kept_by(storage) == held_by(node)
+    # And nothing of it is left in the queue.
+    reactor.settle(node.queue._thread)
+    assert not node.queue._file.find(range(node.queue._ledger.number + 1))
+
+
+def test_what_changes_seldom_is_brought_at_once(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    for _ in range(3):
+        reactor.pump([STORAGE_LONG_MIN_SECONDS] * 2)
+        wait_for(node, run(node, "rpush", "list", "x"))
+        began = reactor.seconds()
+        node.level()
+        assert reactor.seconds() - began < 0.1
+        assert kept_by(storage) == held_by(node)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
+    seed: int, start: Callable[..., Node], reactor: ThreadlessReactor
+) -> None:
+    rng = random.Random(seed)
+    storage = StorageNode(reactor)
+    node = start(storage)
+    keys = ("list", "hash", "string")
+    for step in range(150):
+        key, choice = rng.choice(keys), rng.random()
+        if choice < 0.06:
+            expected = {name: held_by(node, name.encode()) for name in keys}
+            node.kill()
+            node = start(storage)
+            storage.backend.fault = None
+            node.keyspace.advance(NOW_MS + int(reactor.seconds() * 1000))
+            for name in keys:
+                # What only the storage node has is read from there.
+                wait_for(node, node.get(name.encode()))
+            assert {name: held_by(node, name.encode()) for name in keys} == expected
+        elif choice < 0.1:
+            storage.backend.fault = None if storage.backend.fault else BackendUnavailableError("down")
+        elif choice < 0.14:
+            storage.backend.fault = None
+            wait_for(node, node.delete(key.encode()))
+        elif choice < 0.2:
+            reactor.pump([0.1] * rng.randrange(20))
+        else:
+            storage.backend.fault = None
+            wait_for(node, node.get(key.encode()))
+            value = node.store.peek(key.encode())
+            if value is None:
+                first = {"list": ("rpush", *range(LONG)), "hash": ("hset", *range(LONG)), "string": ("set", "v" * 20_000)}[key]
+                request = (first[0], key, *first[1:])
+            else:
+                change = {"list": ("lpush", step), "hash": ("hset", step, step), "string": ("append", step)}[key]
+                request = rng.choice([(change[0], key, *change[1:]), ("pexpire", key, 1_000_000 + step), ("persist", key)])
+            wait_for(node, run(node, *request))
+    storage.backend.fault = None
+    node.level()
+    assert {key: kept_by(storage, key.encode()) for key in keys} == {key: held_by(node, key.encode()) for key in keys}
+
+
+def test_what_has_expired_before_it_was_brought_does_not_come_back(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    wait_for(node, run(node, "rpush", "list", "x"))
+    wait_for(node, run(node, "pexpire", "list", 100))
+    assert kept_by(storage) is not None
+    assert storage.backend.records["default", b"list"].deadline == 0
+    reactor.pump([0.1] * 2)
+    node.keyspace.advance(NOW_MS + int(reactor.seconds() * 1000))
+    assert node.store.get(b"list") is None
+    node.level()
+    record = storage.backend.records["default", b"list"]
+    assert 0 < record.deadline < NOW_MS + reactor.seconds() * 1000
+    assert record.value is not None
+    assert len(decoded(record.value)) == LONG + 2
+
+
+def test_a_disk_that_fails_for_a_while_loses_no_step(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    change = node.queue._file.change
+
+    def failing(*_: object) -> None:
+        raise BackendUnavailableError("the disk is full")
+
+    for number in range(10):
+        node.queue._file.change = failing if number % 3 else change  # type: ignore[method-assign]
+        wait_for(node, run(node, "rpush", "list", number))
+    node.queue._file.change = change  # type: ignore[method-assign]
+    wait_for(node, run(node, "rpush", "list", "last"))
+    reactor.turn(0.1)
+    expected = held_by(node)
+    node.kill()
+    node = start(storage)
+    assert held_by(node) == expected
+    node.level()
+    assert kept_by(storage) == expected
+
+
+def test_a_storage_node_that_is_filled_gets_what_is_to_come_later(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    wait_for(node, run(node, "rpush", "list", "x"))
+    assert kept_by(storage) != held_by(node)
+    brought: list[None] = []
+    node.queue.brought(100).addCallback(brought.append)
+    began = reactor.seconds()
+    node.until(lambda: brought)
+    assert reactor.seconds() - began < STORAGE_LONG_MIN_SECONDS / 2
+    assert kept_by(storage) == held_by(node)
+
+
+def test_what_is_to_come_later_keeps_nobody_waiting_for_room(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage, queue=1)
+    fill(node)
+    wait_for(node, run(node, "rpush", "list", "x"))
+    assert node.queue.full
+    told: list[str | None] = []
+    began = reactor.seconds()
+    node.reading.pressure.wait(node.store, COMMANDS["set"], 1, 0.0, told.append, fetches=False)
+    node.until(lambda: told)
+    assert told == [None]
+    assert reactor.seconds() - began < STORAGE_LONG_MIN_SECONDS / 2
+
+
+def test_what_steps_add_to_stays_though_it_is_taken_meanwhile(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+    storage = StorageNode(reactor)
+    node = start(storage)
+    fill(node)
+    reactor.pump([STORAGE_LONG_MIN_SECONDS] * 2)
+    storage.backend.held = []
+    wait_for(node, run(node, "rpush", "list", "x"))
+    node.until(lambda: storage.backend.held)
+    told = run(node, "rpush", "list", "y")
+    storage.backend.release()
+    wait_for(node, told)
+    reactor.settle(node.queue._thread)
+    expected = held_by(node)
+    node.kill()
+    node = start(storage)
+    assert held_by(node) == expected
