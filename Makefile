@@ -27,9 +27,9 @@ test: $(VENV)/bin/python
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 lint pytest types
 
-# Builds the compiled core where its sources have changed, which it knows by their content.
+# Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
 build: $(VENV)/.installed
-	@$(BIN)/python tools/build_core.py $(BROKEN_CORE)
+	@$(BIN)/python tools/build_core.py $(if $(QUICK),--quick) $(BROKEN_CORE)
 
 lint: $(VENV)/.installed-dev
 	$(BIN)/ruff format --check .
@@ -66,9 +66,10 @@ sanitize: $(VENV)/.installed-dev
 		$(BIN)/pytest $(ARGS); status=$$?; cat $(SANITIZED)/report.* 2>/dev/null && exit 1; exit $$status
 
 # What the core has tests of its own for, under sanitizers: CI does that behind `make test`. Where the compiler has none, one line says so.
-WATCHED := tests/core tests/resp/test_engines_alike.py tests/resp/test_long_collections.py tests/resp/test_engines_evicting.py
-WATCHED += tests/net/test_taking.py tests/net/test_taking_sockets.py tests/consensus/test_links_taken.py
-WATCHED += tests/replicas/test_told_changes.py tests/routing/test_bundles_over_links.py tests/routing/test_gates.py
+WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/execution/test_engine_eviction.py
+WATCHED += tests/resp/commands/types/test_large_collections.py
+WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sockets.py tests/raft_driver/test_links_fast_path.py
+WATCHED += tests/replication/stream/test_change_sender.py tests/routing/test_bundles_over_links.py tests/routing/test_reply_barrier.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
 		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python' $(WATCHED)"

@@ -29,6 +29,7 @@ CYTHON = ["-3", "--line-directives", "-X", "boundscheck=False", "--module-name",
 ALWAYS = ["-shared", "-fPIC", "-fvisibility=hidden", "-fsigned-char", "-ffp-contract=off"]
 # Numbers wrap around, as in Python itself: a check for overflow is never optimised away.
 FAST = ["-O3", "-DNDEBUG", "-fwrapv"]
+QUICK = ["-O0", "-fwrapv"]
 # With a library of its own, the second sanitizer writes its reports where it is told to.
 WATCHFUL = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
 WATCHFUL += ["-static-libubsan", "-Wl,--exclude-libs,libubsan.a"]
@@ -86,6 +87,9 @@ def build(folder: Path, own_flags: list[str]) -> None:
 def compile_into(module: Path, given: list[str], mark: str) -> None:
     """Make the module; it appears once it is whole, and nodes that run an older one keep that."""
     compiler = find_compiler()
+    wait = "under a minute" if "-O0" in given else "2 to 4 minutes"
+    sys.stdout.write(f"Compiling the core with Cython and {compiler[0]}. This takes {wait}, once per change.\n")
+    sys.stdout.flush()
     partial = module.with_name(f".{NAME}.{os.getpid()}")
     with tempfile.TemporaryDirectory(prefix="hypercache-core-") as scratch:
         source = Path(scratch) / f"{NAME}.c"
@@ -108,9 +112,9 @@ def fingerprint(given: list[str]) -> str:
 def sources_mark() -> str:
     """Return what every module of these sources holds."""
     digest = hashlib.sha256()
-    for path in sorted(CORE.iterdir()):
+    for path in sorted(CORE.rglob("*")):
         if path.suffix in SOURCES and path.name != f"{NAME}.c":
-            digest.update(f"\0{path.name}\0".encode() + path.read_bytes())
+            digest.update(f"\0{path.relative_to(CORE)}\0".encode() + path.read_bytes())
     return f"hypercache-core:{digest.hexdigest()}:"
 
 
@@ -194,12 +198,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("folder", nargs="?", type=Path, default=CORE, help="where the module goes; default: beside its sources")
     parser.add_argument("--sanitize", action="store_true", help="have it watch its memory and its arithmetic, for tests")
+    parser.add_argument("--quick", action="store_true", help="do not optimize: builds faster, runs slower")
     arguments = parser.parse_args()
     arguments.folder.mkdir(parents=True, exist_ok=True)
     try:
         if arguments.sanitize:
             find_sanitizers()
-        build(arguments.folder, WATCHFUL if arguments.sanitize else FAST)
+        build(arguments.folder, WATCHFUL if arguments.sanitize else QUICK if arguments.quick else FAST)
     except CannotBuildError as error:
         if arguments.sanitize:
             sys.stderr.write(f"Tests under sanitizers are left out: {error}\n")

@@ -80,6 +80,16 @@ def test_it_is_built_anew_when_the_content_of_its_sources_changed_and_only_then(
     assert checkout.number() == "2"
 
 
+def test_source_in_a_subfolder_triggers_a_rebuild_and_the_wait_is_announced(checkout: Checkout) -> None:
+    (checkout.core / "_compiled.pyx").write_text('include "table/number.pxi"\n')
+    (checkout.core / "table").mkdir()
+    for number in "12":
+        (checkout.core / "table" / "number.pxi").write_text(f"NUMBER = {number}\n")
+        assert checkout.build("--quick").stdout.startswith("Compiling the core")
+        assert checkout.number() == number
+    assert checkout.build("--quick").stdout == ""
+
+
 def test_what_does_not_compile_leaves_no_older_module_behind_and_says_why(checkout: Checkout) -> None:
     (checkout.core / f"_compiled{sysconfig.get_config_var('EXT_SUFFIX')}").write_bytes(b"of older sources")
     assert checkout.module is not None
