@@ -25,7 +25,7 @@ allkeys ~* ~k ~k:* %R~k %W~k %RW~k %wr~k %X~k ~ resetkeys allchannels &* &c &c* 
 """
 RULES = [*WORDS.split(), f"#{'0' * 64}", f"!{'0' * 64}", "( +get ~k )", "(&* &x)"]
 
-TALKS = dict(re.findall(r"^# (.*)\n((?:.+\n)+)", (Path(__file__).parent / "acl_talks.txt").read_text(), re.MULTILINE))
+TALKS = dict(re.findall(r"^# (.*)\n((?:.+\n)+)", (Path(__file__).parent / "transcripts.txt").read_text(), re.MULTILINE))
 """What an operator and, behind `u:`, another client say to both servers."""
 
 
