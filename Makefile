@@ -143,7 +143,7 @@ frameworks: $(VENV)/.installed-dev
 		&& npm install --prefix $(FRAMEWORKS)/node --engine-strict --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
 		&& touch $(FRAMEWORKS)/node/.installed; } || true
 
-# Redis' own tests, and redis-py's, against nodes: `make suites ARGS="redis unit/type/list"` (docs/testing.md).
+# Redis' own tests, and redis-py's, against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
 suites: $(VENV)/.installed-dev build servers
 	$(BIN)/python tools/suites.py $(ARGS)
 

@@ -3,7 +3,7 @@
     python examples/backup.py redis://localhost > backup.resp
     redis-cli --pipe < backup.resp
 
-Each key is as it was when it was read. SCAN finds the keys of all nodes. `rediss://`, passwords and named stores: docs/client.md.
+Each key is saved as it was when it was read. For TLS, passwords and named stores, see docs/reference/python-api.md.
 """
 
 from __future__ import annotations

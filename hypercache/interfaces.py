@@ -313,7 +313,7 @@ class ILoader(Interface):
 
 
 class IConflictResolver(Interface):
-    """Decides between two writes of a key that knew nothing of each other (docs/replication.md, "Conflicts")."""
+    """Decides between two writes of a key that knew nothing of each other (docs/internals/replication.md, "Conflicts")."""
 
     name = Attribute("str: the name that stores are made with: a letter, then letters, digits and any of ``_ . : -``.")
 

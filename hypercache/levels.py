@@ -1,4 +1,4 @@
-"""The consistency levels of stores, as `Store.level` has them (docs/stores.md)."""
+"""The consistency levels of stores, as `Store.level` has them (docs/guide/stores.md)."""
 
 from typing import Final
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes docs/commands.md from the table of commands, and from what is said here of those that differ or are missing."""
+"""Writes docs/reference/commands.md from the table of commands, and from what is said here of those that differ or are missing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 UNLIKE = Path(__file__).with_name("differences.toml")
-PAGE = Path(__file__).parents[1] / "docs" / "commands.md"
+PAGE = Path(__file__).parents[1] / "docs" / "reference" / "commands.md"
 
 GROUPS = {
     "string": "Strings",
@@ -38,9 +38,9 @@ GROUPS = {
 DIFFERENCES = {
     "acl|deluser": "ends the connections of the users at all nodes",
     "acl|log": "has what the node itself refused, and scripts that it ran",
-    "acl|setuser": "is for all nodes ([users](users.md)); it cannot be part of a transaction",
+    "acl|setuser": "is for all nodes ([users](../guide/users.md)); it cannot be part of a transaction",
     "client|pause": "holds back the clients of the node asked; stores of level quorum and raft remove expired keys meanwhile",
-    "client|tracking": "works wherever the keys are ([client-side caching](tracking.md))",
+    "client|tracking": "works wherever the keys are ([client-side caching](../guide/tracking.md))",
     "cluster|addslots": "is refused: nodes divide the slots themselves",
     "config|rewrite": "is refused: the configuration file is the operator's, comments and all",
     "dbsize": "counts the keys of all nodes",
@@ -51,7 +51,7 @@ DIFFERENCES = {
     "keys": "finds those of all nodes",
     "latency|latest": "tells of commands and of keys that expire",
     "migrate": "finds its keys on whichever node they are; one that changes on its way is sent again",
-    "module|list": "has none: plug-ins are written in Python ([plug-ins](plugins.md)), and MODULE LOAD is refused",
+    "module|list": "has none: plug-ins are written in Python ([plug-ins](../guide/plugins.md)), and MODULE LOAD is refused",
     "monitor": "shows the commands of clients of the node that was asked",
     "object|freq": "counts while an LFU policy is set, as in Redis",
     "psubscribe": "hears what is published at any node",
@@ -66,7 +66,7 @@ DIFFERENCES = {
 }
 
 MISSING = {
-    "Nodes hold copies of each other's keys by a protocol of their own ([replication](replication.md)), and watch each other": (
+    "Nodes have their own [replication](../internals/replication.md) and failure detection": (
         "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC RESTORE-ASKING SENTINEL"
     ),
     'Tests alone need it: `resp.debug_command = "local"` has the harmless part of it': "DEBUG",
@@ -79,7 +79,7 @@ HEAD = """
 Commands take the arguments, and give the answers and errors, of Redis 7, those on fields that expire of Redis 8; what differs is
 said below. Any node, and any proxy, takes any of them. In a cluster the node runs it that the tables name. Several keys that must
 share a slot, and do not, are refused with CROSSSLOT, as Redis Cluster does: `{braces}` in their names bring them together.
-HyperCache's own commands are in [stores](stores.md) and [tracing](tracing.md).
+HyperCache's own commands are in [stores](../guide/stores.md) and [tracing](../guide/tracing.md).
 """
 
 
@@ -87,7 +87,7 @@ TESTS = """
 
 ## Redis' own tests
 
-Those of Redis 7.0 and of redis-py pass against a node ([testing](testing.md)), but for these:
+Those of Redis 7.0 and of redis-py pass against a node ([testing](../internals/testing.md)), but for these:
 """
 
 

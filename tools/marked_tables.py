@@ -9,7 +9,7 @@ from typing import Final
 from hypercache.admin import document as metrics
 from hypercache.wire import document as messages
 
-DOCS: Final = Path(__file__).parents[1] / "docs"
+DOCS: Final = Path(__file__).parents[1] / "docs" / "reference"
 TABLES: Final = {
     "metrics.md": (metrics.BEGIN, metrics.metric_tables, metrics.END),
     "wire-protocol.md": (messages.BEGIN, messages.message_table, messages.END),

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes docs/settings.md from the declarations of the settings, and from the comments of etc/node.toml."""
+"""Writes docs/reference/settings.md from the declarations of the settings, and from the comments of etc/node.toml."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from hypercache.roles.settings.reload import LIMITS, PARAMETERS
 
 ROOT: Final = Path(__file__).parents[1]
 EXAMPLE: Final = ROOT / "etc" / "node.toml"
-PAGE: Final = ROOT / "docs" / "settings.md"
+PAGE: Final = ROOT / "docs" / "reference" / "settings.md"
 
 HEAD: Final = """
 # All settings
 
-`make pages` writes this page. [Settings](configuration.md) says where and how they are written. None is needed to start a node.
+`make pages` generates this page. [Configuration](../guide/configuration.md) explains how to set these; none is required.
 A start takes them all; the table says which of them SIGHUP takes, too.
 """
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs Redis' own tests, and those of redis-py, against a node, and says which fail that are not known to (docs/testing.md).
+"""Runs the Redis and redis-py test suites against a node, and reports unexpected failures (docs/internals/testing.md).
 
 tools/suites.py                              all
 tools/suites.py redis unit/type/list ...     some units of Redis' tests

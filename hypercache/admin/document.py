@@ -1,4 +1,4 @@
-"""The tables of docs/metrics.md, from the declarations."""
+"""The tables of docs/reference/metrics.md, from the declarations."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Every metric that `/metrics` has: its name, its kind, where `/stats` has the same, and what it says.
 
-The tables of docs/metrics.md are made of this (`hypercache.admin.document`).
+The tables of docs/reference/metrics.md are made of this (`hypercache.admin.document`).
 """
 
 from __future__ import annotations

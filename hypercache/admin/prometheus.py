@@ -1,4 +1,4 @@
-"""The node's figures for Prometheus: what `/stats` tells, under the names that Prometheus' practice asks for (docs/metrics.md)."""
+"""Prometheus exposition of the values in `/stats` (docs/reference/metrics.md)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The wait until the log knows of the starts of this node and of the members that it is linked with.
 
 A start that the log does not know yet cannot tell a new store of level `quorum` from one that an earlier start has written to
-(docs/quorum.md). A store that was made just before would never be served without ``ACCEPT-LOSS``.
+(docs/internals/quorum.md). A store that was made just before would never be served without ``ACCEPT-LOSS``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Who is a member: how each command about members changes the state (docs/control-plane.md)."""
+"""Who is a member: how each command about members changes the state (docs/internals/control-plane.md)."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ class NodeKind:
 
 
 class Level(StrEnum):
-    """What a store promises of a write (docs/stores.md)."""
+    """What a store promises of a write (docs/guide/stores.md)."""
 
     ASYNC = levels.ASYNC
     QUORUM = levels.QUORUM

@@ -1,4 +1,4 @@
-"""What a node counts and times of the cluster protocol: by message type, and of its links (docs/metrics.md)."""
+"""What a node counts and times of the cluster protocol: by message type, and of its links (docs/reference/metrics.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files of a log: one is appended to, those before it are whole (docs/durability.md).
+"""The files of a log: one is appended to, those before it are whole (docs/internals/durability.md).
 
 Raft's log and that of a node's own stores have this in common. What is in their files differs, and what is promised of it.
 """

@@ -1,4 +1,4 @@
-"""Whether the end of the log was torn by a crash, or is damaged (docs/durability.md).
+"""Whether the end of the log was torn by a crash, or is damaged (docs/internals/durability.md).
 
 What is appended at once is a batch, which a LogBatch ends. The next batch is appended only once the one before is durable, so a
 crash can have torn only the last one. A disk writes whole sectors or not at all, so what is missing of it is cut off, or is zeros

@@ -1,1 +1,1 @@
-"""What a proxy does with the commands of its clients (docs/proxy.md)."""
+"""What a proxy does with the commands of its clients (docs/guide/proxy.md)."""

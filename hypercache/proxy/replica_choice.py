@@ -1,4 +1,4 @@
-"""Which copy of a slot a proxy reads, and when it asks a second one (docs/proxy.md)."""
+"""Which copy of a slot a proxy reads, and when it asks a second one (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 

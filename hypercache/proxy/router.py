@@ -1,4 +1,4 @@
-"""Which nodes run the commands of a proxy's clients: never the proxy itself, which has no keys (docs/proxy.md)."""
+"""Which nodes run the commands of a proxy's clients: never the proxy itself, which has no keys (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 

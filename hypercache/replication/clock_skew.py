@@ -1,4 +1,4 @@
-"""This node's clock beside those of the members, and what follows where they are too far apart (docs/replication.md).
+"""This node's clock beside those of the members, and what follows where they are too far apart (docs/internals/replication.md).
 
 A stamp that is more than `replication.clock_skew_max` ahead of a node's clock is refused there. So while this clock is ahead of
 most others, what is written here would have no copies: it is refused. Once it is right again, the stamps that were given meanwhile

@@ -67,7 +67,7 @@ _UNREACHED: Final = "CLUSTERDOWN the node that serves this key cannot be reached
 
 
 class Router:
-    """Has commands run where their keys are (docs/routing.md).
+    """Has commands run where their keys are (docs/internals/routing.md).
 
     Args:
         ring: who acts for each slot.

@@ -1,4 +1,4 @@
-"""What a store does when its node's clock was ahead and has been set right (docs/replication.md, "Clocks that were ahead").
+"""Rewrites future stamps after a fast clock was corrected (docs/internals/replication.md, "Clock skew").
 
 Other nodes refuse stamps that are too far ahead, and this one would go on to give such, for its stamps never go back. So those that
 it has given go: nobody else has them.

@@ -1,1 +1,1 @@
-"""A simulated cluster that tries to break promises, for the tests of HyperCache and of whoever builds on it (docs/testing.md)."""
+"""Deterministic cluster simulators, for testing HyperCache and code built on it (docs/internals/testing.md)."""

@@ -1,4 +1,4 @@
-"""Messages that exceed a frame: cut into parts, and put together again (MORE tag 6; docs/wire-protocol.md).
+"""Messages that exceed a frame: cut into parts, and put together again (MORE tag 6; docs/reference/wire-protocol.md).
 
 Each part is a frame of the message's type whose body is a slice of the message's. The first carries the message's extension too.
 The parts of a message come in their order, one behind the other, on one stream; the next message there takes the place of one that

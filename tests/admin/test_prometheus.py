@@ -17,7 +17,7 @@ from tests.admin.sample_stats import FIGURES
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
-DOCS = Path(__file__).parents[2] / "docs" / "metrics.md"
+DOCS = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
 
 
 def metrics_with_figures() -> MessageMetrics:

@@ -12,7 +12,7 @@ from tests.plugins.conftest import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
-_LINKED = re.compile(r"\]\((docs/[\w-]+\.md)\)")
+_LINKED = re.compile(r"\]\((docs/[\w/-]+\.md)\)")
 _BLOCK = re.compile(r"^( *)```(\S*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 
 

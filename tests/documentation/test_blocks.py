@@ -28,7 +28,7 @@ def blocks_in(language: str) -> list[Block]:
 
 
 def test_every_page_is_in_the_readme_and_every_block_has_its_language() -> None:
-    assert {page.name for page in pages()} == {"README.md", *(page.name for page in (ROOT / "docs").iterdir())}
+    assert set(pages()) == {ROOT / "README.md", *(ROOT / "docs").rglob("*.md")}
     assert {block.language for block in BLOCKS} <= {"console", "json", "mermaid", "python", "text", "toml", "yaml"}
     assert [(page.name, found[0]) for page in pages() for found in INDENTED.finditer(prose_of(page))] == []
 

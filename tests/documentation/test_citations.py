@@ -6,11 +6,11 @@ from tests.plugins.conftest import ROOT
 
 CITED = re.compile(r"\b(consistency|wire-protocol)\.md, (?:rules?|sections?) ([\d, and(to)]*\d)")
 NUMBERED = re.compile(r"^(?:## )?(\d+)\. ", re.MULTILINE)
-PLACES = ("hypercache/**/*.py", "hypercache/**/*.pxi", "tests/**/*.py", "tests/**/*.txt", "docs/*.md")
+PLACES = ("hypercache/**/*.py", "hypercache/**/*.pxi", "tests/**/*.py", "tests/**/*.txt", "docs/**/*.md")
 
 
 def test_what_is_cited_stands_there() -> None:
-    numbers = {page: set(NUMBERED.findall((ROOT / "docs" / f"{page}.md").read_text())) for page in ("consistency", "wire-protocol")}
+    numbers = {page.stem: set(NUMBERED.findall(page.read_text())) for page in (ROOT / "docs").rglob("*.md")}
     assert numbers["consistency"] == {str(number) for number in range(1, 20)}
     cited = [
         (str(path.relative_to(ROOT)), page, number)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.plugins.conftest import ROOT
 
-PAGES = sorted((ROOT / "docs").glob("*.md"))
+PAGES = sorted((ROOT / "docs").rglob("*.md"))
 PLACE = re.compile(r"`(hypercache/[\w/]+(?:\.\w+)?)`(?: `([\w.]+)`)?")
 DEFINED = r"\b(?:def|class|cp?def[^\n(]*?)\s+{name}\b"
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 PLACES = ("hypercache", "docs", "etc", "examples", "benchmarks", "README.md", "CONTRIBUTING.md", "CHANGELOG.md", "Makefile")
 STRANGER = re.compile(r"""hypercache(\[|[<>=]=)|(?<!un)install [^`\n]*\bhypercache(?![-/.\w])""")
-PAGE = (ROOT / "docs" / "installing.md").read_text()
+PAGE = (ROOT / "docs" / "guide" / "installing.md").read_text()
 
 
 def test_nobody_is_told_to_install_the_strangers_package() -> None:

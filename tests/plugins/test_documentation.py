@@ -1,4 +1,4 @@
-"""docs/plugins.md builds the example: file by file."""
+"""docs/guide/plugins.md builds the example: file by file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FILE = re.compile(r"^`(\S+)`:\n\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 def test_the_page_shows_the_files_of_the_example_as_they_are() -> None:
-    shown = dict(FILE.findall((ROOT / "docs" / "plugins.md").read_text()))
+    shown = dict(FILE.findall((ROOT / "docs" / "guide" / "plugins.md").read_text()))
     assert shown == {str(file.relative_to(EXAMPLE)): file.read_text() for file in sources()}
 
 

@@ -1,4 +1,4 @@
-"""docs/commands.md says of every command of Redis whether it is here."""
+"""docs/reference/commands.md says of every command of Redis whether it is here."""
 
 import importlib.util
 import re

@@ -6,7 +6,7 @@ from typing import Any
 
 from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "testing.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "internals" / "testing.md"
 
 
 def test_the_example_runs() -> None:

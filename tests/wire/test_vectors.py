@@ -102,7 +102,7 @@ def test_the_schema_is_shown_as_json() -> None:
 
 
 def test_the_documented_table_is_current() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "wire-protocol.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "wire-protocol.md").read_text()
     assert page.partition(BEGIN)[2].partition(END)[0].strip() == message_table()
 
 

@@ -1,4 +1,4 @@
-"""The life of a link as a state machine (docs/links.md shows it).
+"""The life of a link as a state machine (docs/internals/links.md shows it).
 
 The machine says what may follow what. A link has one, tells it what happens, and hears of each state that it enters.
 """

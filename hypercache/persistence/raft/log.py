@@ -1,6 +1,6 @@
 """What a node of a Raft group keeps on its disk: the log, the vote, snapshots (`hypercache.raft_driver.contracts.Storage`).
 
-docs/durability.md has the files, their records, and what is done about each fault.
+docs/internals/durability.md has the files, their records, and what is done about each fault.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The records of the Raft log: frames of the wire, read back strictly (docs/durability.md)."""
+"""The records of the Raft log: frames of the wire, read back strictly (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

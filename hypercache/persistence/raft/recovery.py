@@ -1,4 +1,4 @@
-"""The Raft log read back after a restart: strictly, and without guesses (docs/durability.md)."""
+"""The Raft log read back after a restart: strictly, and without guesses (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

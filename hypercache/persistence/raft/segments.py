@@ -1,4 +1,4 @@
-"""The segments of the Raft log: each batch is durable before the next one is appended (docs/durability.md)."""
+"""The segments of the Raft log: each batch is durable before the next one is appended (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

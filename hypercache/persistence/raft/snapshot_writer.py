@@ -1,4 +1,4 @@
-"""A snapshot on its way to the disk: written beside, then renamed (docs/durability.md)."""
+"""A snapshot on its way to the disk: written beside, then renamed (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The snapshots of a node's directory: the newest one is read, a newer one takes its place (docs/durability.md)."""
+"""The snapshots of a node's directory: the newest one is read, a newer one takes its place (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log of a node's own stores, as it is fed: what changed in a turn is written at once (docs/durability.md).
+"""The log of a node's own stores, as it is fed: what changed in a turn is written at once (docs/internals/durability.md).
 
 It holds keys, not values: what is written is what a key is when its turn comes, so that a slow disk costs memory by keys alone. One
 thing happens at a time: a batch is written, or a file is made durable, or the next one is begun; what changes meanwhile waits.

@@ -1,4 +1,4 @@
-"""The records of a node's own stores on disk: stamped frames of the wire, and how they are read back (docs/durability.md).
+"""Encoding and decoding of store log records, which are stamped wire frames (docs/internals/durability.md).
 
 Every record is a ReplicateData in a version 0x02 frame, as a peer would be sent it; its number is its place in the batch that it
 was written in. A LogBatch ends each batch, a StoreFile begins each file.

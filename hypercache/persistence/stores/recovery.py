@@ -1,4 +1,4 @@
-"""A node's own stores read back after a restart: strictly, step by step (docs/durability.md)."""
+"""A node's own stores read back after a restart: strictly, step by step (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a node's own stores are written whole: asked for, due by what has changed, or the log has grown (docs/durability.md)."""
+"""Schedules store snapshots: on request, after enough changes, or to compact the log (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The segments of the log of a node's own stores (docs/durability.md).
+"""The segments of the log of a node's own stores (docs/internals/durability.md).
 
 What is appended becomes durable with the next `sync`; how often that comes is for who appends to say.
 """

@@ -1,4 +1,4 @@
-"""A snapshot of a node's own stores: as of one moment, written little by little, beside and renamed (docs/durability.md)."""
+"""Point-in-time store snapshot, written incrementally and renamed into place (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

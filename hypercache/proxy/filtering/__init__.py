@@ -1,1 +1,1 @@
-"""Cuckoo filters of what nodes hold, told to who asks less for them (docs/filters.md)."""
+"""Cuckoo filters of what nodes hold, told to who asks less for them (docs/internals/filters.md)."""

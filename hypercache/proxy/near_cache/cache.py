@@ -1,4 +1,4 @@
-"""Values near the clients of a proxy: what may be kept, for how long, and who says when it has changed (docs/proxy.md)."""
+"""Values near the clients of a proxy: what may be kept, for how long, and who says when it has changed (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 

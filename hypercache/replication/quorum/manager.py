@@ -1,4 +1,4 @@
-"""A node's part in the stores of level `quorum`: what the ring makes of them, its lease, what others ask (docs/quorum.md)."""
+"""Manages a node's `quorum` stores: ring changes, the lease and peer requests (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node does for the slots of one store of level `quorum` that it is the primary of (docs/quorum.md).
+"""What a node does for the slots of one store of level `quorum` that it is the primary of (docs/internals/quorum.md).
 
 `hypercache.replication.quorum.model.takeover` and `hypercache.replication.quorum.model.pending_writes` decide; here it is done.
 What is asked of replicas is in

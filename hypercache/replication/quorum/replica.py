@@ -1,4 +1,4 @@
-"""What a node does as a replica of the slots of one store of level `quorum` (docs/quorum.md)."""
+"""What a node does as a replica of the slots of one store of level `quorum` (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

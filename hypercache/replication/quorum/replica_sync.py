@@ -1,4 +1,4 @@
-"""How a primary brings its replicas in sync: it sends what they lack, and writes above what it does not know (docs/quorum.md)."""
+"""Replica sync on the primary: sends missing records and overwrites unknown ones (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a primary takes from replicas that hold what it lacks, before it serves (docs/quorum.md)."""
+"""What a primary takes from replicas that hold what it lacks, before it serves (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Slots that may differ wait in `Pulls`, and are asked for in batches of bounded size. Both sides tell their stamps, and `later` says
 which records have to travel. The users of this differ in their messages, and in what they do with a record that the other side has
-a later version of (docs/replication.md, "Anti-entropy").
+a later version of (docs/internals/replication.md, "Anti-entropy").
 """
 
 from __future__ import annotations

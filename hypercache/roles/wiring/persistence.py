@@ -1,4 +1,4 @@
-"""What a node keeps of its own stores over a restart, wired (docs/durability.md)."""
+"""What a node keeps of its own stores over a restart, wired (docs/internals/durability.md)."""
 
 from __future__ import annotations
 

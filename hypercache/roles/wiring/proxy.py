@@ -1,4 +1,4 @@
-"""How a proxy comes to its clients' data, wired: whom it asks, what it keeps near, whom it leaves alone (docs/proxy.md)."""
+"""How a proxy comes to its clients' data, wired: whom it asks, what it keeps near, whom it leaves alone (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 

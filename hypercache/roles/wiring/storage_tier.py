@@ -1,4 +1,4 @@
-"""A node's side of the storage tier, wired: what goes there, what comes back from there (docs/storage.md)."""
+"""A node's side of the storage tier, wired: what goes there, what comes back from there (docs/guide/storage.md)."""
 
 from __future__ import annotations
 

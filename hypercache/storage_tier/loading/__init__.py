@@ -1,1 +1,1 @@
-"""Keys that nobody has, fetched from where they come from (docs/loading.md)."""
+"""Keys that nobody has, fetched from where they come from (docs/guide/loading.md)."""

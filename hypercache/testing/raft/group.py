@@ -1,4 +1,4 @@
-"""A simulated group: nodes, network, time and luck from one seed (docs/testing.md)."""
+"""A simulated group: nodes, network, time and luck from one seed (docs/internals/testing.md)."""
 
 from __future__ import annotations
 

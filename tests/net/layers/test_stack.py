@@ -176,7 +176,7 @@ def test_a_cost_that_is_none_stops_the_start() -> None:
 
 
 def test_the_layer_of_the_documentation_works() -> None:
-    (block,) = (each for each in blocks_of(ROOT / "docs" / "layers.md") if each.language == "python")
+    (block,) = (each for each in blocks_of(ROOT / "docs" / "reference" / "layers.md") if each.language == "python")
     names: dict[str, Any] = {}
     exec(block.text, names)
     observed: list[tuple[int, int]] = []

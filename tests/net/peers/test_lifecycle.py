@@ -118,7 +118,7 @@ def test_what_happens_while_a_state_is_entered_comes_behind_it() -> None:
 
 
 def test_the_documentation_shows_the_machine() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "links.md").read_text()
+    text = (Path(__file__).parents[3] / "docs" / "internals" / "links.md").read_text()
     assert f"```mermaid\n{document()}\n```" in text
     shown = {line.strip() for line in document().splitlines()[2:]}
     changes = {f"{state.name} --> {target.name}: {name}" for state, row in TRANSITIONS.items() for name, target in row.items()}

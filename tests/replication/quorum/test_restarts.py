@@ -1,4 +1,4 @@
-"""Restarts of nodes that keep their stores of level quorum on a disk (consistency.md, rule 3; docs/quorum.md)."""
+"""Restarts of nodes that keep their stores of level quorum on a disk (consistency.md, rule 3; docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

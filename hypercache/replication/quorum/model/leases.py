@@ -1,4 +1,4 @@
-"""Leases of nodes: who may answer reads, and for how long (consistency.md, rule 4; docs/quorum.md).
+"""Leases of nodes: who may answer reads, and for how long (consistency.md, rule 4; docs/internals/quorum.md).
 
 Times are seconds: the holder's of its CLOCK_BOOTTIME, the leader's of any clock that does not go back.
 """

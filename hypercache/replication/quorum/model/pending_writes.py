@@ -1,4 +1,4 @@
-"""Which changes a majority does not hold yet, and whose answers wait for it (consistency.md, rule 1; docs/quorum.md)."""
+"""Which changes a majority does not hold yet, and whose answers wait for it (consistency.md, rule 1; docs/internals/quorum.md)."""
 
 from __future__ import annotations
 

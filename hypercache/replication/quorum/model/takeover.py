@@ -1,4 +1,4 @@
-"""The primary's part in one slot, from taking over to serving (consistency.md, rules 1 to 4 and 12; docs/quorum.md).
+"""The primary's part in one slot, from taking over to serving (consistency.md, rules 1 to 4 and 12; docs/internals/quorum.md).
 
 `Epoch` takes answers and times, and returns what is to be done as values; it touches no record itself.
 """

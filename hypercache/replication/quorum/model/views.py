@@ -1,4 +1,4 @@
-"""Who acts for a slot, and a replica's synced epoch, its `level` (consistency.md, rules 2 and 3; docs/quorum.md).
+"""Who acts for a slot, and a replica's synced epoch, its `level` (consistency.md, rules 2 and 3; docs/internals/quorum.md).
 
 A slot's *view* is a number that grows with every committed change of its lists or of its primary. Its *epoch* is the view with
 which its primary became that: it stays while a primary goes on under other lists. A replica is *in sync* with an epoch once it
