@@ -1,4 +1,4 @@
-"""The client: asks nodes over RESP, from a program that runs on Twisted."""
+"""RESP client for Twisted applications."""
 
 from hypercache.client.client import Client
 

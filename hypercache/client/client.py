@@ -1,4 +1,4 @@
-"""The client: asks a cluster, from a program that runs on Twisted."""
+"""Cluster-aware RESP client for Twisted applications."""
 
 from __future__ import annotations
 
@@ -28,28 +28,28 @@ if TYPE_CHECKING:
 
 
 class Client(Commands):
-    """Asks a cluster: each command where its keys are, another server where one has died, many at a time over one connection.
+    """Cluster client with slot routing, failover and automatic pipelining.
 
-    It connects when it is asked first. HyperCache, Redis from version 6 on, Redis Cluster and proxies will do.
+    Connects on the first request. Works with HyperCache, Redis 6 or later, Redis Cluster and proxies.
 
     Args:
-        servers: any of the cluster, one is enough: ``10.0.0.1:6379``, ``cache.example.com``, ``[::1]:6379``,
-            ``redis://user:password@host:port/database``, ``rediss://…`` for TLS, ``unix:/path``. None: port 6379 of this machine.
-        user: whom it says that it is; empty for the default user.
-        password: that user's; empty for none.
-        database: a number, or the name of a store.
-        name: what CLIENT LIST calls its connections.
-        ca: a file with the authorities that sign the servers' certificates; turns TLS on. Empty: those that the system trusts.
-        certificate: a file with a certificate that it shows; turns TLS on.
-        key: a file with the key of that; empty where they share one.
-        timeout: how many seconds a request may take, all attempts together.
-        near_cache: how many keys' values it keeps, to answer GET itself; servers tell when they change.
-        repeat_writes: whether SET without a condition, SETEX, PSETEX and MSET are sent again when the connection is lost before
-            their answer. What others wrote in between is overwritten then.
-        reactor: runs it; None for the one that Twisted has installed.
+        servers: seed addresses; one is enough: ``10.0.0.1:6379``, ``cache.example.com``, ``[::1]:6379``,
+            ``redis://user:password@host:port/database``, ``rediss://…`` for TLS, ``unix:/path``. Default: ``localhost:6379``.
+        user: user name; empty for the default user.
+        password: the user's password; empty for none.
+        database: database number or store name.
+        name: connection name, as shown by CLIENT LIST.
+        ca: file with the CA certificates that sign the servers' certificates; enables TLS. Default: the system's trust store.
+        certificate: client certificate file; enables TLS.
+        key: private key file; empty if the key is in the certificate file.
+        timeout: time limit of a request in seconds, including retries.
+        near_cache: maximum number of keys cached in the client to serve GET locally. Servers send invalidations.
+        repeat_writes: whether to retry unconditional SET, SETEX, PSETEX and MSET if the connection is lost before the reply. A
+            retry overwrites whatever other clients wrote in between.
+        reactor: the reactor to use; None for the global one.
 
     Raises:
-        ConfigurationError: an argument will not do; the text says what to do.
+        ConfigurationError: an argument is invalid.
     """
 
     def __init__(
@@ -71,53 +71,64 @@ class Client(Commands):
             from twisted.internet import reactor
         if timeout <= 0:
             raise ConfigurationError(f"timeout = {timeout!r}: give the seconds that a request may take")
-        said = parse_servers(*(servers or ("localhost",)))
-        greeting = Greeting(user or said.user or "", password or said.password or "", database or said.database or 0, name)
+        parsed = parse_servers(*(servers or ("localhost",)))
+        greeting = Greeting(user or parsed.user or "", password or parsed.password or "", database or parsed.database or 0, name)
         tls = None
-        if said.is_secure or ca or certificate or key:
-            # It takes its time to import.
+        if parsed.is_secure or ca or certificate or key:
+            # Imported lazily because the import is slow.
             from hypercache.client.tls import ClientTLS
 
             tls = ClientTLS(ca, certificate, key)
-        self._rules = rules = Rules()
+        self._command_table = command_table = Rules()
         rng = random.Random()
         dialler = Dialler(reactor, greeting, tls, timeout / 4)
-        self._near = NearCache(near_cache) if near_cache > 0 else None
-        tracks = self._near is not None
-        self._cluster = Cluster(said.addresses, dialler, rules, reactor, rng, made=self._made, changed=self._changed, tracks=tracks)
-        self._singles = Singles(self._cluster, dialler, reactor, timeout, self._find_server)
-        self._requests = Dispatcher(self._cluster, rules, reactor, timeout, self._singles.run_at, repeat_writes=repeat_writes)
+        self._near_cache = NearCache(near_cache) if near_cache > 0 else None
+        tracks = self._near_cache is not None
+        self._cluster = Cluster(
+            parsed.addresses,
+            dialler,
+            command_table,
+            reactor,
+            rng,
+            made=self._on_connect,
+            changed=self._on_cluster_change,
+            tracks=tracks,
+        )
+        self._pool = Singles(self._cluster, dialler, reactor, timeout, self._find_server)
+        self._dispatcher = Dispatcher(
+            self._cluster, command_table, reactor, timeout, self._pool.run_at, repeat_writes=repeat_writes
+        )
         self._subscriptions = Subscriptions(lambda: dialler.open_first(self._cluster.doors), reactor, rng, timeout)
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
-        """Run a command where its keys are.
+        """Run a command on the server that owns its keys.
 
-        Commands that wait, such as BLPOP, hold up nobody else's. What many connections would have to know (SELECT, SUBSCRIBE,
-        MULTI) is refused: there are arguments and methods for it.
+        Blocking commands such as BLPOP get a dedicated connection. Commands that change connection state (SELECT, SUBSCRIBE, MULTI)
+        are rejected: use the corresponding constructor arguments and methods.
 
         Args:
-            arguments: its name and what belongs to it, as in redis-cli: ``execute("HSET", "user:1", "name", "Ada")``. Texts
-                go as UTF-8.
+            arguments: the command name and its arguments, as in redis-cli: ``execute("HSET", "user:1", "name", "Ada")``. Strings
+                are encoded as UTF-8.
 
         Returns:
-            A Deferred of the reply: bytes, numbers, lists, dicts, None. It fails with
+            A Deferred that fires with the reply (bytes, number, list, dict or None), or fails with one of `hypercache.errors`:
 
-            - `CommandError`: the command is refused,
-            - `LinkLostError`: the connection was lost, and whether the command ran is unknown,
-            - `DeadlineError`: no answer came in time, and whether it ran is unknown,
-            - `UnreachableError`, `BusyError`: it did not run,
+            - `CommandError`: the server returned an error.
+            - `LinkLostError`: the connection was lost; the command may have run.
+            - `DeadlineError`: the request timed out; the command may have run.
+            - `UnreachableError`, `BusyError`: the command did not run.
 
-            all of `hypercache.errors`. Reads are sent again before that, and so is what does no harm when it is done twice.
+            Reads and idempotent writes are retried before they fail.
         """
-        rule = self._rules.by_spelling.get(arguments[0]) if arguments else None
-        if rule is None or not rule.is_plain:
+        info = self._command_table.by_spelling.get(arguments[0]) if arguments else None
+        if info is None or not info.is_plain:
             return self._execute_special(arguments)
-        if self._near is not None:
-            return self._execute_near(arguments)
-        return self._requests.submit(arguments)
+        if self._near_cache is not None:
+            return self._execute_cached(arguments)
+        return self._dispatcher.submit(arguments)
 
     def transaction(self, *watched: bytes | str) -> Transaction:
-        """Return a block whose commands run together when it ends, with nobody else's between them.
+        """Return a context manager that queues commands and runs them atomically on exit.
 
         ::
 
@@ -126,37 +137,37 @@ class Client(Commands):
                 transaction.set("stock", left - 1)
 
         Args:
-            watched: keys on which the commands depend. Where another client changes one before the block has ended, nothing is
-                done, and the block raises `hypercache.errors.ConflictError`: begin again.
+            watched: keys to WATCH. If another client changes one before the block ends, no command runs and the block raises
+                `hypercache.errors.ConflictError`; the caller should retry.
         """
-        return Transaction(self._run_together, self._singles, watched, self._forget)
+        return Transaction(self._run_transaction, self._pool, watched, self._invalidate)
 
     def subscribe(self, channel: bytes | str, handler: Handler) -> Deferred[None]:
-        """Listen to a channel, from now on and over lost connections; what is published while there is none is missed.
+        """Subscribe to a channel. The subscription survives reconnects, but messages published while disconnected are lost.
 
         Args:
-            channel: the channel.
+            channel: the channel name.
             handler: called with the channel and each message; may be a coroutine function.
 
         Returns:
-            A Deferred that fires when it is listened to.
+            A Deferred that fires when the server confirms the subscription.
         """
         return self._subscriptions.add("SUBSCRIBE", as_bytes((channel,))[0], handler)
 
     def psubscribe(self, pattern: bytes | str, handler: Handler) -> Deferred[None]:
-        """Listen to all channels that a pattern fits, such as ``news.*``, as `subscribe` does to one."""
+        """Subscribe to all channels that match a pattern, such as ``news.*``. See `subscribe`."""
         return self._subscriptions.add("PSUBSCRIBE", as_bytes((pattern,))[0], handler)
 
     def unsubscribe(self, channel: bytes | str, handler: Handler | None = None) -> None:
-        """Listen to a channel no more, with one handler or with none."""
+        """Remove one handler from a channel, or all handlers if ``handler`` is None."""
         self._subscriptions.remove("SUBSCRIBE", as_bytes((channel,))[0], handler)
 
     def punsubscribe(self, pattern: bytes | str, handler: Handler | None = None) -> None:
-        """Listen to a pattern no more, with one handler or with none."""
+        """Remove one handler from a pattern, or all handlers if ``handler`` is None."""
         self._subscriptions.remove("PSUBSCRIBE", as_bytes((pattern,))[0], handler)
 
     def close(self) -> Deferred[None]:
-        """End all connections, when what was sent is answered; return a Deferred that fires when they are closed."""
+        """Wait for outstanding replies, then close all connections. The Deferred fires when they are closed."""
         return Deferred.fromCoroutine(self._close())
 
     async def __aenter__(self) -> Self:
@@ -166,9 +177,9 @@ class Client(Commands):
         await self.close()
 
     async def _close(self) -> None:
-        await self._requests.finish()
-        ending = [*self._singles.connections(), *self._subscriptions.close(), *self._cluster.close()]
-        await DeferredList([connection.close() for connection in ending])
+        await self._dispatcher.finish()
+        connections = [*self._pool.connections(), *self._subscriptions.close(), *self._cluster.close()]
+        await DeferredList([connection.close() for connection in connections])
 
     def _execute_special(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
         if not arguments:
@@ -178,63 +189,63 @@ class Client(Commands):
             raise HyperCacheError(refusal)
         if not self._cluster.is_known:
             return Deferred.fromCoroutine(self._execute_when_known(arguments))
-        rule = self._rules.find(request)
-        seconds = rule.seconds_of(request)
+        info = self._command_table.find(request)
+        seconds = info.seconds_of(request)
         if seconds is not None:
-            waiting = Deferred.fromCoroutine(self._singles.run(request, rule.slot_of(request), seconds, repeats=rule.is_read))
-            return waiting if self._near is None or rule.is_read else waiting.addBoth(self._forget_behind, (arguments,))
-        return self._requests.submit(arguments) if self._near is None else self._execute_near(arguments)
+            waiting = Deferred.fromCoroutine(self._pool.run(request, info.slot_of(request), seconds, repeats=info.is_read))
+            return waiting if self._near_cache is None or info.is_read else waiting.addBoth(self._invalidate_on_reply, (arguments,))
+        return self._dispatcher.submit(arguments) if self._near_cache is None else self._execute_cached(arguments)
 
     async def _execute_when_known(self, arguments: tuple[Argument, ...]) -> Any:
         await self._find_server()
         return await self.execute(*arguments)
 
     async def _find_server(self) -> None:
-        """Return when there is a server that has told how its cluster lies."""
+        """Wait until a server is connected and the cluster topology is known."""
         try:
-            await self._requests.submit(("PING",))
+            await self._dispatcher.submit(("PING",))
         except CommandError:
-            # A user that may not even do this is answered all the same.
+            # The user may lack permission for PING, but the error still proves that a server is there.
             if not self._cluster.is_known:
                 raise
 
-    # The near cache
+    # Near cache
 
-    def _execute_near(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
-        """Answer GET of what is known; see to it that a program reads what it has written."""
-        assert self._near is not None
+    def _execute_cached(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
+        """Serve GET from the near cache, and invalidate on writes so that the client reads its own writes."""
+        assert self._near_cache is not None
         if arguments[0] in {"GET", "get", b"GET", b"get"} and len(arguments) == 2:
-            return self._near.get(as_bytes(arguments[1:])[0], lambda: self._requests.submit(arguments))
-        if self._rules.find(as_bytes(arguments)).is_read:
-            return self._requests.submit(arguments)
-        self._forget((arguments,))
-        return self._requests.submit(arguments).addBoth(self._forget_behind, (arguments,))
+            return self._near_cache.get(as_bytes(arguments[1:])[0], lambda: self._dispatcher.submit(arguments))
+        if self._command_table.find(as_bytes(arguments)).is_read:
+            return self._dispatcher.submit(arguments)
+        self._invalidate((arguments,))
+        return self._dispatcher.submit(arguments).addBoth(self._invalidate_on_reply, (arguments,))
 
-    def _forget_behind(self, reply: Any, commands: Sequence[tuple[Argument, ...]]) -> Any:
-        """Forget what commands have changed, before anybody has their reply."""
-        self._forget(commands)
+    def _invalidate_on_reply(self, reply: Any, commands: Sequence[tuple[Argument, ...]]) -> Any:
+        """Invalidate the keys that the commands wrote, before the caller sees the reply."""
+        self._invalidate(commands)
         return reply
 
-    def _forget(self, commands: Sequence[tuple[Argument, ...]]) -> None:
-        if self._near is None:
+    def _invalidate(self, commands: Sequence[tuple[Argument, ...]]) -> None:
+        if self._near_cache is None:
             return
         for request in map(as_bytes, commands):
-            rule = self._rules.find(request)
-            if rule.flushes:
-                self._near.clear()
-            elif not rule.is_read:
-                self._near.forget(rule.keys_of(request))
+            info = self._command_table.find(request)
+            if info.flushes:
+                self._near_cache.clear()
+            elif not info.is_read:
+                self._near_cache.forget(info.keys_of(request))
 
-    def _made(self, connection: Connection) -> None:
-        if self._near is not None:
-            connection.pushed = self._near.hear
+    def _on_connect(self, connection: Connection) -> None:
+        if self._near_cache is not None:
+            connection.pushed = self._near_cache.hear
 
-    def _changed(self, is_lost: bool) -> None:
-        if is_lost and self._near is not None:
-            self._near.clear()
-        self._requests.release()
+    def _on_cluster_change(self, is_lost: bool) -> None:
+        if is_lost and self._near_cache is not None:
+            self._near_cache.clear()
+        self._dispatcher.release()
 
-    def _run_together(self, commands: Sequence[tuple[Argument, ...]]) -> Deferred[Any]:
+    def _run_transaction(self, commands: Sequence[tuple[Argument, ...]]) -> Deferred[Any]:
         batch = Batch()
         batch.commands = commands
-        return self._requests.begin(batch, ("EXEC",))
+        return self._dispatcher.begin(batch, ("EXEC",))

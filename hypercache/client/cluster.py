@@ -1,4 +1,4 @@
-"""Which server a client asks: the primary of a key's slot, or a door that answers for all keys."""
+"""The client's view of the cluster: the slot map and one link per server."""
 
 from __future__ import annotations
 
@@ -27,128 +27,128 @@ _log = Logger()
 
 
 class Cluster:
-    """The servers, as far as one of them has told.
+    """Slot map and server links, as last reported by the cluster.
 
-    One *door* is used at a time: the first reachable server of those that the program has named and those learnt since. It is asked
-    for the slot map, and for whatever belongs to no single slot.
+    One server at a time is the *default server*: the first reachable one among the seeds and the discovered servers. It provides
+    the slot map and receives all requests that do not belong to a single slot.
     """
 
     def __init__(
         self,
         seeds: tuple[Address, ...],
         dialler: Dialler,
-        rules: Rules,
+        command_table: Rules,
         clock: Any,
         rng: random.Random,
         *,
         made: Callable[[Connection], None],
-        # Called when requests may find another way than before, and with whether a connection was lost.
+        # Called when routing may have changed. The argument is True if a connection was lost.
         changed: Callable[[bool], None],
         tracks: bool,
     ) -> None:
         self._seeds = seeds
-        self.doors = seeds  # the servers that may be one
-        self._left: Address | None = None
+        self.doors = seeds  # candidates for the default server
+        self._last_failed: Address | None = None
         self._dialler = dialler
-        self._rules = rules
+        self._command_table = command_table
         self._clock = clock
         self._rng = rng
-        self._made = made  # called with each new connection
-        self._told = changed
-        self._tracks = tracks  # whether servers are to tell which keys change that were read
+        self._on_connect = made  # called with each new connection
+        self._on_change = changed
+        self._tracks = tracks  # whether connections enable CLIENT TRACKING
         self._links: dict[Address, Link] = {}
         self._timer: Any = None
-        self._asked = clock.seconds() - _REFRESH_SECONDS
-        self.door = Link(seeds[0], self._open_door, clock, rng, self._changed)  # the link to the one that is
-        self.owners = [self.door] * SLOTS  # the link to ask, by slot
-        self.is_divided = False  # whether the slots lie on several servers, or may do so soon
-        self.is_known = False  # whether a server has said how they lie
+        self._last_refresh = clock.seconds() - _REFRESH_SECONDS
+        self.door = Link(seeds[0], self._open_default, clock, rng, self._on_link_change)  # link to the current default server
+        self.owners = [self.door] * SLOTS  # link to the primary of each slot
+        self.is_divided = False  # whether the slots are, or may soon be, spread over several servers
+        self.is_known = False  # whether a slot map has been received
 
     def links(self) -> Iterator[Link]:
-        """Yield all links, those that are down too."""
+        """Yield all links, including disconnected ones."""
         yield self.door
         yield from self._links.values()
 
     def link_to(self, address: Address) -> Link:
-        """Return the link to a server."""
+        """Return the link to a server, creating it if necessary."""
         if address == self.door.address:
             return self.door
         link = self._links.get(address)
         if link is None:
             open_ = partial(self._dialler.open, address, tracks=self._tracks)
-            link = self._links[address] = Link(address, open_, self._clock, self._rng, self._changed)
+            link = self._links[address] = Link(address, open_, self._clock, self._rng, self._on_link_change)
         return link
 
     def move(self, slot: int, address: Address) -> None:
-        """Take a server's word for who holds a slot, and ask how the others lie."""
+        """Apply a MOVED redirect and schedule a refresh of the slot map."""
         self.owners[slot] = self.link_to(address)
         self.is_divided = True
         self.refresh()
 
     def refresh(self) -> None:
-        """Ask how the slots lie, soon."""
+        """Schedule a rate-limited refresh of the slot map."""
         if self._timer is None:
-            pause = self._asked + _REFRESH_SECONDS - self._clock.seconds()
-            self._timer = self._clock.callLater(max(0.0, pause), self._ask)
+            delay = self._last_refresh + _REFRESH_SECONDS - self._clock.seconds()
+            self._timer = self._clock.callLater(max(0.0, delay), self._query_topology)
 
     def close(self) -> list[Connection]:
-        """Make no more connections; return those that there are."""
+        """Stop connecting and return the open connections."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         return [connection for link in self.links() for connection in link.close()]
 
-    def _open_door(self) -> Deferred[Connection]:
-        # The one that was lost is tried last.
-        return self._dialler.open_first(sorted(self.doors, key=lambda address: address == self._left), tracks=self._tracks)
+    def _open_default(self) -> Deferred[Connection]:
+        # Try the server that just failed last.
+        return self._dialler.open_first(sorted(self.doors, key=lambda address: address == self._last_failed), tracks=self._tracks)
 
-    def _changed(self, link: Link) -> None:
+    def _on_link_change(self, link: Link) -> None:
         if link.connection is not None:
-            self._made(link.connection)
+            self._on_connect(link.connection)
             if link is self.door:
                 self.refresh()
         elif link is self.door:
-            self._left = link.address
+            self._last_failed = link.address
         else:
             if link.fault is not None:
                 _log.debug("its keys are asked for through {door}: {fault}", door=shown(self.door.address), fault=link.fault)
             self.refresh()
-        self._told(link.connection is None)
+        self._on_change(link.connection is None)
 
-    def _ask(self) -> None:
+    def _query_topology(self) -> None:
         self._timer = None
         connection = self.door.connection
         if connection is None:
-            # It is asked when there is one.
+            # The refresh is repeated once the link is connected.
             self.door.want()
             return
-        self._asked = self._clock.seconds()
-        asked = [connection.request("CLUSTER", "SLOTS"), connection.request("HYPERCACHE.NODE", "LIST")]
+        self._last_refresh = self._clock.seconds()
+        requests = [connection.request("CLUSTER", "SLOTS"), connection.request("HYPERCACHE.NODE", "LIST")]
         if not self.is_known:
-            asked.append(connection.request("COMMAND"))
-        DeferredList(asked, consumeErrors=True).addCallback(self._learn)
+            requests.append(connection.request("COMMAND"))
+        DeferredList(requests, consumeErrors=True).addCallback(self._apply_topology)
 
-    def _learn(self, outcomes: Any) -> None:
-        """Take the answers: how the slots lie, and who answers for all of them."""
-        (is_cluster, slots), (is_ours, nodes), *told = outcomes
-        at = self.door.address
+    def _apply_topology(self, outcomes: Any) -> None:
+        """Update the slot map, the server list and the command table from the replies to `_query_topology`."""
+        (is_cluster, slots), (is_hypercache, nodes), *command_outcomes = outcomes
+        source = self.door.address
         if not is_cluster and (not slots.check(CommandError) or slots.value.line.startswith("LOADING")):
-            # It is asked again when it, or another one, can answer.
+            # The connection was lost or the server is still loading: retry.
             self.refresh()
             return
-        owners = slots_in(slots, at) if is_cluster else [at]
+        owners = slots_in(slots, source) if is_cluster else [source]
         links = {address: self.door if address is None else self.link_to(address) for address in dict.fromkeys(owners)}
         self.is_divided = set(links.values()) != {self.door}
         self.owners = [links[address] for address in owners] if self.is_divided else [self.door] * SLOTS
-        for does_tell, commands in told:
-            self._rules.learn(commands if does_tell else ())
+        for succeeded, commands in command_outcomes:
+            self._command_table.learn(commands if succeeded else ())
         self.is_known = True
         if self.is_divided:
-            others = doors_in(nodes) if is_ours else [address for address in links if address is not None]
+            others = doors_in(nodes) if is_hypercache else [address for address in links if address is not None]
             self.doors = tuple(dict.fromkeys((*self._seeds, *others)))
         for address, link in list(self._links.items()):
             if link not in links.values() and (link.connection is None or link.connection.is_idle):
                 del self._links[address]
                 for connection in link.close():
                     connection.close()
-        self._told(False)
+        self._on_change(False)

@@ -1,4 +1,4 @@
-"""What a client must know of a command: where its keys are, whether it may be sent again, whether it waits at the server."""
+"""Command metadata for the client: key positions, and whether a command is retryable or blocking."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ if TYPE_CHECKING:
 
     from hypercache.client.connection import Argument
 
-_REPEATABLE: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
-"""Writes that leave the same behind, and answer the same, when they are done twice."""
+_IDEMPOTENT: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
+"""Idempotent writes: running them twice gives the same state and the same reply."""
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
 _FLUSHES: Final = frozenset(("flushall", "flushdb", "swapdb"))
-_LEAST: Final = (
+_FALLBACK: Final = (
     (b"get", 2, (b"readonly",), 1, 1, 1),
     (b"set", -3, (b"write",), 1, 1, 1),
     *((name, -3, (b"write", b"blocking"), 1, 1, 1) for name in (b"blpop", b"brpop", b"blmove", b"bzpopmin", b"bzpopmax")),
 )
-"""What is known of servers that do not tell, as some proxies."""
+"""Fallback entries for servers without COMMAND, such as some proxies."""
 
 _SHARED: Final = "would change a connection that all requests of this client share"
 _SUBSCRIBE: Final = "is for the client's own: client.subscribe, client.psubscribe"
 _TRANSACTION: Final = "is for the client's own: async with client.transaction(...)"
-_INSTEAD: Final = {
+_UNSUPPORTED: Final = {
     "select": f"{_SHARED}: Client(..., database=...)",
     **dict.fromkeys(("auth", "hello"), f"{_SHARED}: Client(..., user=..., password=...)"),
     **dict.fromkeys(("multi", "exec", "discard", "watch", "unwatch"), _TRANSACTION),
@@ -39,43 +39,43 @@ _INSTEAD: Final = {
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """One command, or subcommand, as a client sees it."""
+    """Metadata of one command or subcommand."""
 
-    name: str  # in lower case; a subcommand's is ``client|kill``
-    keys: tuple[int, int, int]  # first key, last key, step; zeros for none, and where ``specs`` says it
-    specs: tuple[dict[bytes, Any], ...] = ()  # where the keys are whose place depends on the arguments, as COMMAND tells it
-    is_read: bool = False  # whether it changes nothing
-    waits: bool = False  # whether it may wait at the server
-    subcommands: dict[bytes, Rule] = {}  # of a container, by name without the container's
-    key: int = 0  # where its only key stands; 0 where that is to be looked for
-    is_plain: bool = False  # whether nothing is to be looked at but that key
+    name: str  # lower case; ``client|kill`` for a subcommand
+    keys: tuple[int, int, int]  # first key, last key, step; zeros if there are no keys or ``specs`` applies
+    specs: tuple[dict[bytes, Any], ...] = ()  # key specifications from COMMAND, for commands with movable keys
+    is_read: bool = False  # whether the command is read-only
+    waits: bool = False  # whether the command may block
+    subcommands: dict[bytes, Rule] = {}  # by name, without the container's prefix
+    key: int = 0  # index of the only key; 0 if the keys must be searched for
+    is_plain: bool = False  # whether routing needs nothing but that key
 
     @property
     def flushes(self) -> bool:
-        """Whether it changes keys that it does not name."""
+        """Whether the command changes keys that are not among its arguments."""
         return self.name in _FLUSHES
 
     def keys_of(self, request: Sequence[bytes]) -> list[bytes]:
-        """Return the keys of a request; what is wrong has those that can be told."""
+        """Return the keys of a request. For a malformed request, return those that can be identified."""
         first, last, step = self.keys
-        places: Iterable[int] = range(first, (len(request) + last if last < 0 else last) + 1, step) if first else ()
+        positions: Iterable[int] = range(first, (len(request) + last if last < 0 else last) + 1, step) if first else ()
         if self.specs:
-            places = (place for spec in self.specs for place in _places(spec, request))
-        return [request[place] for place in places if place < len(request)]
+            positions = (position for spec in self.specs for position in _key_positions(spec, request))
+        return [request[position] for position in positions if position < len(request)]
 
     def slot_of(self, request: Sequence[bytes]) -> int:
-        """Return the slot of all keys of a request; -1 where it has none, or they are in several."""
+        """Return the slot of the request's keys, or -1 if it has no keys or they span several slots."""
         slots = {slot_of(key) for key in self.keys_of(request)}
         return slots.pop() if len(slots) == 1 else -1
 
     def may_repeat(self, request: Sequence[bytes], *, writes: bool) -> bool:
-        """Return whether a request may be sent again. ``writes`` allows also those that have the same result when run twice."""
-        if self.is_read or not writes or self.name not in _REPEATABLE:
+        """Return whether a request is safe to retry. ``writes`` includes idempotent writes."""
+        if self.is_read or not writes or self.name not in _IDEMPOTENT:
             return self.is_read
         return self.name != "set" or _CONDITIONS.isdisjoint(argument.upper() for argument in request[3:])
 
     def seconds_of(self, request: Sequence[bytes]) -> float | None:
-        """Return how long a request may wait at the server, 0 for ever; None where it does not."""
+        """Return how many seconds a request may block: 0 for no limit, None if it does not block."""
         if not self.waits:
             return None
         options = [argument.upper() for argument in request]
@@ -91,87 +91,87 @@ class Rule(msgspec.Struct, frozen=True):
         try:
             return float(given) * unit
         except ValueError:
-            # The server says what is wrong with it, at once.
+            # The server rejects the invalid timeout immediately.
             return None
 
 
 _UNKNOWN: Final = Rule("", (1, 1, 1))
-"""A command of which nothing is known is taken for a write of the key that it begins with."""
+"""An unknown command is treated as a write whose first argument is the key."""
 
 
 class Rules:
-    """All commands, as a server tells."""
+    """Metadata of all commands, from the server's COMMAND reply."""
 
     def __init__(self) -> None:
-        self.by_spelling: dict[Argument, Rule] = {}  # the usual spellings of their names, to what holds for them
+        self.by_spelling: dict[Argument, Rule] = {}  # by name in lower and upper case, as str and as bytes
 
-    def learn(self, told: Iterable[Any]) -> None:
-        """Take the reply to COMMAND."""
-        for entry in (*_LEAST, *told):
-            rule = _rule_in(entry)
-            for spelling in (rule.name, rule.name.upper(), rule.name.encode(), rule.name.upper().encode()):
-                self.by_spelling[spelling] = rule
+    def learn(self, entries: Iterable[Any]) -> None:
+        """Load the reply to COMMAND."""
+        for entry in (*_FALLBACK, *entries):
+            info = _parse_entry(entry)
+            for spelling in (info.name, info.name.upper(), info.name.encode(), info.name.upper().encode()):
+                self.by_spelling[spelling] = info
 
     def find(self, request: Sequence[bytes]) -> Rule:
-        """Return what holds for a request, whatever the spelling of its name."""
-        rule = self.by_spelling.get(request[0]) or self.by_spelling.get(request[0].lower(), _UNKNOWN)
-        return rule.subcommands.get(request[1].lower(), rule) if rule.subcommands and len(request) > 1 else rule
+        """Return the metadata for a request. The command name is case-insensitive."""
+        info = self.by_spelling.get(request[0]) or self.by_spelling.get(request[0].lower(), _UNKNOWN)
+        return info.subcommands.get(request[1].lower(), info) if info.subcommands and len(request) > 1 else info
 
 
 def as_bytes(arguments: Sequence[Argument]) -> list[bytes]:
-    """Return arguments as they are sent."""
+    """Encode arguments as bytes."""
     return [each if isinstance(each, bytes) else str(each).encode() for each in arguments]
 
 
 def refusal_of(request: Sequence[bytes]) -> str:
-    """Return why a client cannot send a request as it is, and what does it instead; empty where it can."""
+    """Return an error message if the command is not allowed on a shared connection, otherwise an empty string."""
     name, *rest = (argument.decode("utf-8", "replace").lower() for argument in request[:2])
-    why = _INSTEAD.get(name) or _INSTEAD.get("|".join((name, *rest)))
-    return f"{name.upper()} {why}" if why else ""
+    reason = _UNSUPPORTED.get(name) or _UNSUPPORTED.get("|".join((name, *rest)))
+    return f"{name.upper()} {reason}" if reason else ""
 
 
-def _rule_in(entry: Any) -> Rule:
-    """Return what holds for a command of which COMMAND has told."""
-    told, _, flags, first, last, step, *more = entry
-    name = told.decode().lower()
-    moves = b"movablekeys" in flags
-    # Redis 6 tells neither specifications nor subcommands.
+def _parse_entry(entry: Any) -> Rule:
+    """Parse one entry of the COMMAND reply."""
+    raw_name, _, flags, first, last, step, *more = entry
+    name = raw_name.decode().lower()
+    movable = b"movablekeys" in flags
+    # Redis 6 reports neither key specifications nor subcommands.
     _, _, specs, subcommands = more if len(more) == 4 else ((), (), (), ())
     waits = b"blocking" in flags or name in {"wait", "waitaof"}
-    key = first if first == last and not moves else 0
+    key = first if first == last and not movable else 0
     return Rule(
         name,
-        (0, 0, 0) if moves else (first, last, step),
-        tuple(specs) if moves else (),
+        (0, 0, 0) if movable else (first, last, step),
+        tuple(specs) if movable else (),
         b"readonly" in flags,
         waits,
-        {each[0].lower().rpartition(b"|")[2]: _rule_in(each) for each in subcommands},
+        {each[0].lower().rpartition(b"|")[2]: _parse_entry(each) for each in subcommands},
         key,
-        key > 0 and not (waits or subcommands or name in _INSTEAD),
+        key > 0 and not (waits or subcommands or name in _UNSUPPORTED),
     )
 
 
-def _places(spec: dict[bytes, Any], request: Sequence[bytes]) -> Iterator[int]:
-    """Yield where keys stand by one specification (https://redis.io/docs/latest/develop/reference/key-specs/)."""
+def _key_positions(spec: dict[bytes, Any], request: Sequence[bytes]) -> Iterator[int]:
+    """Yield the key positions of one key specification (https://redis.io/docs/latest/develop/reference/key-specs/)."""
     search, find = spec[b"begin_search"], spec[b"find_keys"]
-    at, how = search[b"spec"], find[b"spec"]
+    search_spec, find_spec = search[b"spec"], find[b"spec"]
     if search[b"type"] == b"index":
-        begin = at[b"index"]
+        begin = search_spec[b"index"]
     elif search[b"type"] == b"keyword":
         words = [argument.upper() for argument in request]
-        if at[b"keyword"].upper() not in words[at[b"startfrom"] :]:
+        if search_spec[b"keyword"].upper() not in words[search_spec[b"startfrom"] :]:
             return
-        begin = words.index(at[b"keyword"].upper(), at[b"startfrom"]) + 1
+        begin = words.index(search_spec[b"keyword"].upper(), search_spec[b"startfrom"]) + 1
     else:
         return
     if find[b"type"] == b"range":
-        last, limit = how[b"lastkey"], how[b"limit"]
+        last, limit = find_spec[b"lastkey"], find_spec[b"limit"]
         rest = len(request) - begin
         count = last + 1 if last >= 0 else rest // limit if limit > 1 else rest + last + 1
-        yield from range(begin, begin + count, how[b"keystep"])
-    elif find[b"type"] == b"keynum" and begin + how[b"keynumidx"] < len(request):
-        number = request[begin + how[b"keynumidx"]]
-        begin += how[b"firstkey"]
-        # More than there are arguments are none.
+        yield from range(begin, begin + count, find_spec[b"keystep"])
+    elif find[b"type"] == b"keynum" and begin + find_spec[b"keynumidx"] < len(request):
+        number = request[begin + find_spec[b"keynumidx"]]
+        begin += find_spec[b"firstkey"]
+        # Limit a bogus key count to the number of arguments.
         count = min(int(number), len(request)) if number.isdigit() else 0
-        yield from range(begin, begin + count * how[b"keystep"], how[b"keystep"])
+        yield from range(begin, begin + count * find_spec[b"keystep"], find_spec[b"keystep"])

@@ -1,4 +1,4 @@
-"""What a program asks of a cache, whichever way its requests take."""
+"""Command methods shared by the client, transactions and the embedded node."""
 
 from __future__ import annotations
 
@@ -12,45 +12,45 @@ if TYPE_CHECKING:
 
 
 class Commands(ABC):
-    """Any command by `execute`, and the usual ones by methods of their own."""
+    """Base class with `execute` for any command, and convenience methods for the common ones."""
 
     @abstractmethod
     def execute(self, *arguments: Argument) -> Deferred[Any]:
-        """Run a command where its keys are.
+        """Run a command on the server that owns its keys.
 
         Args:
-            arguments: its name and what belongs to it, as in redis-cli: ``execute("HSET", "user:1", "name", "Ada")``. Texts
-                go as UTF-8.
+            arguments: the command name and its arguments, as in redis-cli: ``execute("HSET", "user:1", "name", "Ada")``. Strings
+                are encoded as UTF-8.
 
         Returns:
-            A Deferred of the reply: bytes, numbers, lists, dicts, None. It fails with `hypercache.errors.CommandError` where the
-            command is refused, with another `hypercache.errors.HyperCacheError` where it found no answer.
+            A Deferred that fires with the reply (bytes, number, list, dict or None). It fails with `hypercache.errors.CommandError`
+            on an error reply, and with another `hypercache.errors.HyperCacheError` if no reply arrives.
         """
 
     def get(self, key: bytes | str) -> Deferred[bytes | None]:
-        """Return the string under a key; None where there is none."""
+        """Return the string value of a key, or None if the key does not exist."""
         return self.execute("GET", key)
 
     def set(self, key: bytes | str, value: Argument, ttl: float | None = None, *, if_new: bool = False) -> Deferred[bool]:
-        """Put a string under a key.
+        """Set a key to a string value.
 
         Args:
-            key: where.
-            value: what; texts as UTF-8, numbers in decimal.
-            ttl: the seconds after which it expires; None for never.
-            if_new: do nothing where there is something already.
+            key: the key.
+            value: the value. Strings are encoded as UTF-8, numbers in decimal.
+            ttl: time to live in seconds; None for no expiry.
+            if_new: set the key only if it does not exist (NX).
 
         Returns:
-            A Deferred that says whether it was put there.
+            A Deferred that fires with True if the key was set.
         """
         options: list[Argument] = []
         if ttl is not None:
-            # Less than a millisecond is one: 0 would be refused.
+            # Round a tiny TTL up to 1 ms, because the server rejects 0.
             options += ["PX", max(1, round(ttl * 1000)) if ttl > 0 else round(ttl * 1000)]
         if if_new:
             options.append("NX")
         return self.execute("SET", key, value, *options).addCallback(lambda reply: reply is not None)
 
     def delete(self, *keys: bytes | str) -> Deferred[int]:
-        """Delete keys, whatever their type; return how many there were."""
+        """Delete keys of any type and return the number deleted."""
         return self.execute("DEL", *keys)

@@ -1,4 +1,4 @@
-"""One connection to a RESP server: requests leave at once, and their replies come in order."""
+"""Pipelined connection to a RESP server. Replies are matched to requests in order."""
 
 from __future__ import annotations
 
@@ -26,123 +26,123 @@ _NEVER: Final = 1 << 62
 
 
 class Request(Deferred[Any]):
-    """A command under way: a Deferred of its reply."""
+    """An in-flight command, as a Deferred that fires with the reply."""
 
-    born = _NEVER  # the tick in which it was made, for who gives up those that wait too long (`Connection.expire`)
+    born = _NEVER  # the tick at which the request was created; used by `Connection.expire`
 
     def refuse(self, error: CommandError) -> None:
-        """Take the server's error for the reply."""
+        """Handle an error reply."""
         self.errback(error)
 
     def lose(self, error: LinkLostError) -> None:
-        """Take note that the connection ended before the reply came."""
+        """Handle the loss of the connection before the reply arrived."""
         self.errback(error)
 
 
 class Unheeded(Request):
-    """Takes a reply that nobody wants."""
+    """A request whose reply is discarded."""
 
     called = True
 
     def callback(self, result: Any) -> None:
-        """Leave it."""
+        """Discard the reply."""
 
     def refuse(self, error: CommandError) -> None:
-        """Leave it."""
+        """Discard the error."""
 
     def lose(self, error: LinkLostError) -> None:
-        """Leave it."""
+        """Ignore the loss."""
 
 
-_FORSAKEN: Final = Unheeded()
+_ABANDONED: Final = Unheeded()
 
 
 class Connection(Protocol):
-    """A client's end of a connection."""
+    """Client side of a RESP connection."""
 
     transport: Any
 
     def __init__(self) -> None:
         self._reader = hiredis.Reader(replyError=CommandError, notEnoughData=_INCOMPLETE)
-        self._waiting: deque[Request] = deque()
+        self._pending: deque[Request] = deque()
         self._is_open = False
-        self._is_ended = False
-        self._is_stuffed = False
+        self._is_closed = False
+        self._is_paused = False
         self._unread_bytes = 0
-        self._has_heard = False
+        self._has_received = False
         self._is_reading = False
         self._outgoing: list[bytes] = []
         self._closing: Deferred[None] | None = None
-        self.address: Address = "", 0  # of the server, where it was dialled
-        self.silence = 0  # for how many ticks in a row nothing has come though something is awaited
-        # Calls a function in a moment, when all requests of this turn are there, so that they leave in one write.
-        self.soon: Callable[[Callable[[], None]], object] = _at_once
-        self.explain: Callable[[Failure], str] = Failure.getErrorMessage  # returns why it was lost, in words
-        # Called with what the server sends unasked (RESP3): messages of channels, keys that have changed.
+        self.address: Address = "", 0  # the address that was dialled
+        self.silence = 0  # consecutive ticks with pending requests but no data received
+        # Schedules a call for the end of this reactor iteration, so that its requests are sent in one write.
+        self.soon: Callable[[Callable[[], None]], object] = _call_now
+        self.explain: Callable[[Failure], str] = Failure.getErrorMessage  # formats the reason for a lost connection
+        # Called with RESP3 push messages: pub/sub messages and key invalidations.
         self.pushed: Callable[[list[Any]], None] = lambda _: None
-        # Called when the connection has ended, before the requests on it fail: who asks again then finds another one.
+        # Called on disconnect, before pending requests fail, so that their retries pick another connection.
         self.lost: Callable[[LinkLostError], None] = lambda _: None
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._pending)
 
     @property
     def is_open(self) -> bool:
-        """Whether it takes requests."""
+        """Whether the connection accepts requests."""
         return self._is_open
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is lost when it ends: nothing is awaited, or the server has been silent for a while."""
-        return not self._waiting or self.silence > 1
+        """Whether the connection can be closed without loss: no request is pending, or the server is unresponsive."""
+        return not self._pending or self.silence > 1
 
     def connectionMade(self) -> None:
-        """Take requests from here on."""
+        """Start accepting requests."""
         self._is_open = True
         if hasattr(self.transport, "setTcpNoDelay"):
             self.transport.setTcpNoDelay(True)
             self.transport.setTcpKeepAlive(True)
-        # To hear whether the server reads what it is sent.
+        # Register as a producer to be notified when the server stops reading.
         self.transport.registerProducer(self, True)
 
     def request(self, *arguments: Argument) -> Deferred[Any]:
-        """Send a command. Returns a Deferred of its reply: bytes, numbers, lists, dicts, None.
+        """Send a command. The Deferred fires with the reply: bytes, number, list, dict or None.
 
-        It fails with `CommandError` if the server refuses, with `LinkLostError` if the connection ends first (the command may have
-        run), and with `BusyError` if too many requests wait (nothing was sent). A cancelled request may run all the same.
+        It fails with `CommandError` on an error reply, with `LinkLostError` if the connection is lost first (the command may have
+        run), and with `BusyError` if too many requests are pending (nothing was sent). A cancelled request may still run.
         """
         request = Request()
         self.send(request, pack(arguments))
         return request
 
     def send(self, request: Request, packed: bytes, before: Sequence[Request] = ()) -> None:
-        """Send a command that is encoded; its request hears of the reply, or why there is none.
+        """Send an encoded command. ``request`` receives the reply or the failure.
 
-        ``packed`` is one command, or several that belong together: ``before`` takes the replies to those before the last.
+        ``packed`` may contain several commands; ``before`` then receives the replies to all but the last.
         """
-        waiting = self._waiting
+        pending = self._pending
         if not self._is_open:
             request.lose(LinkLostError("there is no connection"))
             return
-        if len(waiting) >= CLIENT_REQUESTS_MAX_COUNT:
+        if len(pending) >= CLIENT_REQUESTS_MAX_COUNT:
             request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests wait for their replies already"))
             return
-        if self._is_stuffed:
+        if self._is_paused:
             self._unread_bytes += len(packed)
             if self._unread_bytes > CLIENT_UNREAD_MAX_BYTES:
                 self._unread_bytes -= len(packed)
                 request.errback(BusyError(f"the server has not read {self._unread_bytes:,} bytes of requests yet"))
                 return
         if before:
-            waiting.extend(before)
-        waiting.append(request)
+            pending.extend(before)
+        pending.append(request)
         self._outgoing.append(packed)
         if not self._is_reading and len(self._outgoing) == 1:
-            self.soon(self._leave)
+            self.soon(self._flush)
 
     def dataReceived(self, data: bytes) -> None:
-        """Hand out the replies that are whole, and send what is asked because of them."""
-        self._has_heard = True
+        """Deliver complete replies, then flush the requests that their callbacks issued."""
+        self._has_received = True
         self._reader.feed(data)
         self._is_reading = True
         try:
@@ -153,7 +153,7 @@ class Connection(Protocol):
         finally:
             self._is_reading = False
             if self._outgoing:
-                self._leave()
+                self._flush()
 
     def _read(self) -> None:
         gets = self._reader.gets
@@ -164,54 +164,54 @@ class Connection(Protocol):
             kind = type(reply)
             if kind is hiredis.PushNotification:
                 self.pushed(reply)
-            elif self._waiting:
-                request = self._waiting.popleft()
+            elif self._pending:
+                request = self._pending.popleft()
                 if kind is CommandError:
                     request.refuse(reply)
                 else:
                     request.callback(reply)
 
-    def _leave(self) -> None:
-        """Send what was asked since the last time."""
+    def _flush(self) -> None:
+        """Write the buffered requests to the transport."""
         outgoing, self._outgoing = self._outgoing, []
         self.transport.write(outgoing[0] if len(outgoing) == 1 else b"".join(outgoing))
 
     def expire(self, tick: int, error: Callable[[], Exception]) -> None:
-        """Take note that a tick has passed; fail the requests that were made in this one or before, and drop their replies."""
-        waiting = self._waiting
-        self.silence = self.silence + 1 if waiting and not self._has_heard else 0
-        self._has_heard = False
-        late = [(place, request) for place, request in enumerate(waiting) if request.born <= tick]
-        for place, _ in late:
-            waiting[place] = _FORSAKEN
-        for _, request in late:
+        """Count one tick, and fail the requests created at or before ``tick``. Their replies will be discarded."""
+        pending = self._pending
+        self.silence = self.silence + 1 if pending and not self._has_received else 0
+        self._has_received = False
+        expired = [(index, request) for index, request in enumerate(pending) if request.born <= tick]
+        for index, _ in expired:
+            pending[index] = _ABANDONED
+        for _, request in expired:
             if not request.called:
                 request.errback(error())
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Fail what waits."""
+        """Fail all pending requests."""
         self._end(LinkLostError(f"the connection was lost: {self.explain(reason)}"))
-        self._is_ended = True
+        self._is_closed = True
         if self._closing is not None:
             self._closing.callback(None)
 
     def pauseProducing(self) -> None:
-        """Count what is sent from here on: the server does not read."""
-        self._is_stuffed = True
+        """Start counting unsent bytes: the transport's buffer is full."""
+        self._is_paused = True
 
     def resumeProducing(self) -> None:
-        """Count no more: the server has read."""
-        self._is_stuffed = False
+        """Stop counting unsent bytes: the buffer has drained."""
+        self._is_paused = False
         self._unread_bytes = 0
 
     def stopProducing(self) -> None:
-        """Hear that the connection ends; `connectionLost` sees to it."""
+        """Do nothing: `connectionLost` cleans up."""
 
     def close(self) -> Deferred[None]:
-        """End the connection at once; return a Deferred that fires when it has ended."""
+        """Abort the connection. The Deferred fires when it is closed."""
         if self._closing is None:
             self._closing = Deferred()
-            if self._is_ended:
+            if self._is_closed:
                 self._closing.callback(None)
             else:
                 self.transport.abortConnection()
@@ -222,10 +222,10 @@ class Connection(Protocol):
             return
         self._is_open = False
         self.lost(error)
-        waiting, self._waiting = self._waiting, deque()
-        for request in waiting:
+        pending, self._pending = self._pending, deque()
+        for request in pending:
             request.lose(error)
 
 
-def _at_once(function: Callable[[], None]) -> None:
+def _call_now(function: Callable[[], None]) -> None:
     function()

@@ -1,4 +1,4 @@
-"""Opens connections that are ready for requests: connected, over TLS where that is wished, and greeted."""
+"""Connection setup: TCP, optional TLS, and the HELLO handshake."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 
 class Greeting(msgspec.Struct, frozen=True):
-    """What each connection says first."""
+    """Parameters of the handshake that starts each connection."""
 
-    user: str = ""  # empty for the default one
+    user: str = ""  # empty for the default user
     password: str = ""  # empty for none
-    database: int | str = 0  # a number, or a store's name
-    name: str = ""  # of the client, as CLIENT LIST shows it; empty for none
+    database: int | str = 0  # database number or store name
+    name: str = ""  # client name for CLIENT LIST; empty for none
 
     def requests(self, *, tracks: bool) -> list[tuple[str | int, ...]]:
-        """Return the commands; ``tracks`` says whether the server is to tell which keys change that were read."""
+        """Return the handshake commands. ``tracks`` enables CLIENT TRACKING."""
         hello: tuple[str | int, ...] = ("HELLO", 3)
         if self.password or self.user:
             hello += ("AUTH", self.user or "default", self.password)
@@ -51,7 +51,7 @@ class Greeting(msgspec.Struct, frozen=True):
 
 
 class Dialler:
-    """Opens connections. A connection must be ready within ``timeout``, in seconds. Without ``tls`` they are plain ones."""
+    """Opens connections. ``timeout`` limits connecting plus the handshake, in seconds. ``tls`` is None for plain TCP."""
 
     def __init__(self, reactor: Any, greeting: Greeting, tls: ClientTLS | None, timeout: float) -> None:
         self._reactor = direct(reactor)
@@ -62,27 +62,27 @@ class Dialler:
     def open(self, address: Address, *, tracks: bool = False) -> Deferred[Connection]:
         """Open a connection.
 
-        With ``tracks`` the server tells which keys change that were read over it. The Deferred fails with `CommandError` if the
-        server refuses the greeting, such as a wrong password, and with `UnreachableError` if there is no server.
+        ``tracks`` enables CLIENT TRACKING. The Deferred fails with `CommandError` if the server rejects the handshake (a wrong
+        password, for example), and with `UnreachableError` if the server cannot be reached.
         """
         opening = Deferred.fromCoroutine(self._open(address, tracks=tracks))
-        return opening.addTimeout(self._timeout, self._reactor, partial(_late, address))
+        return opening.addTimeout(self._timeout, self._reactor, partial(_on_timeout, address))
 
     def open_first(self, addresses: Iterable[Address], *, tracks: bool = False) -> Deferred[Connection]:
-        """Open a connection to the first of several servers that takes one; arguments and errors are those of `open`."""
+        """Connect to the first server that accepts. Arguments and errors are as for `open`."""
         return Deferred.fromCoroutine(self._open_first(addresses, tracks=tracks))
 
     async def _open_first(self, addresses: Iterable[Address], *, tracks: bool) -> Connection:
         refusal: CommandError | None = None
-        faults = []
+        errors = []
         for address in addresses:
             try:
                 return await self.open(address, tracks=tracks)
             except CommandError as error:
                 refusal = error
             except UnreachableError as error:
-                faults.append(str(error))
-        raise refusal or UnreachableError("; ".join(faults))
+                errors.append(str(error))
+        raise refusal or UnreachableError("; ".join(errors))
 
     async def _open(self, address: Address, *, tracks: bool) -> Connection:
         connection = Connection()
@@ -90,19 +90,19 @@ class Dialler:
         connection.soon = partial(self._reactor.callLater, 0)
         if self._tls is not None:
             connection.explain = self._tls.explain
-        fault: Exception | None = None
+        last_error: Exception | None = None
         try:
             for endpoint in await self._endpoints(*address):
                 try:
                     await endpoint.connect(Factory.forProtocol(lambda: connection))
                     break
                 except ConnectError as error:
-                    fault = error
+                    last_error = error
             else:
-                raise UnreachableError(f"{shown(address)}: {fault}")
+                raise UnreachableError(f"{shown(address)}: {last_error}")
         except OSError as error:
             raise UnreachableError(f"{shown(address)}: {error}") from None
-        _notice_death(connection.transport)
+        _configure_keepalive(connection.transport)
         try:
             await all_of(connection.request(*each) for each in self._greeting.requests(tracks=tracks))
         except LinkLostError as error:
@@ -113,16 +113,16 @@ class Dialler:
         return connection
 
     async def _endpoints(self, host: str, port: int) -> list[Any]:
-        """Return where a server may be: one place, but in asyncio for a name that has several addresses."""
+        """Return the endpoints to try. There are several only under asyncio, for a host name with several addresses."""
         if not port:
             return [UNIXClientEndpoint(self._reactor, host, timeout=self._timeout)]
-        numbers = [host]
+        hosts = [host]
         if not isIPAddress(host) and not isIPv6Address(host) and (loop := _running_loop()) is not None:
-            # A reactor that asyncio runs has no threads to look names up in, unless it was told to start them.
+            # A reactor driven by asyncio has no resolver threads unless they were started explicitly.
             looked_up = asyncio.ensure_future(loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-            numbers = [str(found[0]) for *_, found in await Deferred.fromFuture(looked_up)]
+            hosts = [str(found[0]) for *_, found in await Deferred.fromFuture(looked_up)]
         endpoints = []
-        for each in numbers:
+        for each in hosts:
             kind = TCP4ClientEndpoint if isIPAddress(each) else TCP6ClientEndpoint if isIPv6Address(each) else HostnameEndpoint
             endpoint = kind(self._reactor, each, port, timeout=self._timeout)
             endpoints.append(endpoint if self._tls is None else wrapClientTLS(self._tls.for_host(host), endpoint))
@@ -130,7 +130,7 @@ class Dialler:
 
 
 async def all_of(requests: Iterable[Deferred[Any]]) -> list[Any]:
-    """Return the results of Deferreds when all have one; raise the first error."""
+    """Wait for all Deferreds, then return their results or raise the first error."""
     outcomes = await DeferredList(list(requests), consumeErrors=True)
     for succeeded, outcome in outcomes:
         if not succeeded:
@@ -145,8 +145,8 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def _notice_death(transport: Any) -> None:
-    """Have the system end a connection whose other end is gone without a word, though nothing is sent over it."""
+def _configure_keepalive(transport: Any) -> None:
+    """Enable TCP keepalive, so that the kernel detects a dead server on an idle connection."""
     handle = getattr(transport, "transport", transport).getHandle()
     if handle.family != socket.AF_UNIX:
         for name, value in _KEEP_ALIVE.items():
@@ -154,5 +154,5 @@ def _notice_death(transport: Any) -> None:
                 handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def _late(address: Address, _: object, timeout: float) -> Any:
+def _on_timeout(address: Address, _: object, timeout: float) -> Any:
     raise UnreachableError(f"{shown(address)}: there was no answer within {timeout:g} s")

@@ -1,4 +1,4 @@
-"""The way of a client's requests: to the right server, to another one where that is needed, and to an end in time."""
+"""Request routing, redirects, retries and timeouts."""
 
 from __future__ import annotations
 
@@ -22,48 +22,48 @@ if TYPE_CHECKING:
     from hypercache.client.servers import Address
 
 _TICKS: Final = 10
-"""A request may take so many: to look at the clock for each would cost more than to hash its key."""
+"""Ticks per timeout. Requests are timed in ticks because reading the clock costs more than hashing the key."""
 _SILENT_TICKS: Final = 5
-_AT_ONCE: Final = 4
+_IMMEDIATE_REDIRECTS: Final = 4
 LATER: Final = ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN")
-"""Errors of a server that has not run the command, and may do so in a moment."""
+"""Errors that mean the command did not run and may succeed shortly."""
 
 
 class Routed(Request):
-    """A request that finds its way by itself, until its time is over."""
+    """A request that follows redirects and retries until it times out."""
 
     dispatcher: Dispatcher
     arguments: tuple[Argument, ...]
-    attempts = 0  # how often a server has sent it elsewhere, or asked for patience
-    refusal: CommandError | None = None  # what one has said last
+    attempts = 0  # number of redirects and retryable errors so far
+    refusal: CommandError | None = None  # the last redirect or retryable error
 
     @property
     def name(self) -> str:
-        """What errors call it."""
+        """The command name, for error messages."""
         name = self.arguments[0]
         return name.decode("utf-8", "replace") if isinstance(name, bytes) else str(name)
 
     def slot(self) -> int:
-        """Return the slot of its keys; -1 where it is of no single one."""
+        """Return the slot of the keys, or -1 if there is no single slot."""
         request = as_bytes(self.arguments)
         return self.dispatcher.rules.find(request).slot_of(request)
 
     def may_repeat(self) -> bool:
-        """Say whether it may be sent again when nobody knows whether it ran."""
+        """Return whether the request is safe to retry even though it may have run."""
         request = as_bytes(self.arguments)
         return self.dispatcher.rules.find(request).may_repeat(request, writes=self.dispatcher.repeat_writes)
 
     def go(self, connection: Connection) -> None:
-        """Leave over a connection."""
+        """Send the request on a connection."""
         connection.send(self, pack(self.arguments))
 
     def refuse(self, error: CommandError) -> None:
-        """Go elsewhere, or wait a moment, where the server says so."""
+        """Follow a redirect or retry; fail on any other error."""
         if not self.dispatcher.follow(self, error):
             self.errback(error)
 
     def lose(self, error: LinkLostError) -> None:
-        """Go again, where that does no harm."""
+        """Retry if that is safe, otherwise fail."""
         if self.called:
             return
         if self.may_repeat():
@@ -73,47 +73,47 @@ class Routed(Request):
 
 
 class Dispatcher:
-    """Sends requests."""
+    """Routes requests to the shared connections, and queues them while no server is reachable."""
 
     def __init__(
         self,
         cluster: Cluster,
-        rules: Rules,
+        command_table: Rules,
         clock: Any,
         timeout: float,
         run_at: Callable[[Address, Routed], Coroutine[Deferred[Any], Any, Any]],
         *,
         repeat_writes: bool,
     ) -> None:
-        self.rules = rules
-        self.repeat_writes = repeat_writes  # whether writes are sent again that leave the same behind when they run twice
+        self.rules = command_table
+        self.repeat_writes = repeat_writes  # whether idempotent writes are retried
         self._cluster = cluster
         self._clock = clock
-        self._timeout = timeout  # the seconds that a request may take, all attempts together
-        self._run_at = run_at  # runs a request at a server that the others do not know as the one for it yet
-        self._held: deque[Routed] = deque()
+        self._timeout = timeout  # seconds per request, including retries
+        self._run_at = run_at  # runs a request on the target of an ASK redirect
+        self._queued: deque[Routed] = deque()
         self._tick = 0
-        self._beat: Any = None
-        self._release: Any = None
+        self._ticker: Any = None
+        self._retry_timer: Any = None
         self._is_closed = False
 
     def submit(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
-        """Send a command that needs a connection to nobody else's disadvantage."""
+        """Send a non-blocking command on a shared connection."""
         request = Routed()
         request.dispatcher = self
         request.arguments = arguments
         request.born = self._tick
-        if self._beat is None:
-            self._start()
+        if self._ticker is None:
+            self._start_ticker()
             if self._is_closed:
-                request.errback(_closed())
+                request.errback(_closed_error())
                 return request
         cluster = self._cluster
         link = cluster.door
         if cluster.is_divided:
-            rule = self.rules.by_spelling.get(arguments[0])
-            if rule is not None and rule.key and rule.key < len(arguments):
-                key = arguments[rule.key]
+            info = self.rules.by_spelling.get(arguments[0])
+            if info is not None and info.key and info.key < len(arguments):
+                key = arguments[info.key]
                 link = cluster.owners[slot_of(key if type(key) is bytes else str(key).encode())]
             elif (slot := request.slot()) >= 0:
                 link = cluster.owners[slot]
@@ -125,142 +125,142 @@ class Dispatcher:
         return request
 
     def begin(self, request: Routed, arguments: tuple[Argument, ...]) -> Deferred[Any]:
-        """Send a request of another kind."""
+        """Send a request of a `RoutedRequest` subclass, such as a transaction."""
         request.dispatcher = self
         request.arguments = arguments
         request.born = self._tick
-        self._start()
+        self._start_ticker()
         self.dispatch(request)
         return request
 
     def dispatch(self, request: Routed) -> None:
-        """Send a request to whoever can be reached, or keep it until somebody can."""
+        """Send a request to a reachable server, or queue it until there is one."""
         if request.called:
             return
         if self._is_closed:
-            request.errback(_closed())
+            request.errback(_closed_error())
             return
         cluster = self._cluster
-        door = cluster.door
+        default_link = cluster.door
         slot = request.slot() if cluster.is_divided else -1
-        for link in (cluster.owners[slot], door) if slot >= 0 else (door,):
+        for link in (cluster.owners[slot], default_link) if slot >= 0 else (default_link,):
             link.want()
             if link.connection is not None and cluster.is_known:
                 request.go(link.connection)
                 return
             if link.fault is None:
-                # It may be there in a moment.
+                # The link is still connecting: wait for it.
                 break
-        if self._is_hopeless(door):
-            assert door.fault is not None
-            request.errback(door.fault)
-        elif len(self._held) >= CLIENT_REQUESTS_MAX_COUNT:
+        if self._should_fail_fast(default_link):
+            assert default_link.fault is not None
+            request.errback(default_link.fault)
+        elif len(self._queued) >= CLIENT_REQUESTS_MAX_COUNT:
             request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests wait for a server already"))
         else:
-            self._held.append(request)
+            self._queued.append(request)
 
-    def hold(self, request: Routed, pause: float) -> None:
-        """Keep a request, and try again after a pause in seconds."""
-        self._held.append(request)
-        if self._release is None and not self._is_closed:
-            self._release = self._clock.callLater(pause, self.release)
+    def hold(self, request: Routed, delay: float) -> None:
+        """Queue a request and retry it after ``delay`` seconds."""
+        self._queued.append(request)
+        if self._retry_timer is None and not self._is_closed:
+            self._retry_timer = self._clock.callLater(delay, self.release)
 
     def follow(self, request: Routed, error: CommandError) -> bool:
-        """Do as a server's error says; return whether there is something to be done."""
+        """Handle a redirect or a retryable error. Return False for any other error."""
         kind = error.line.partition(" ")[0]
         if kind not in {"MOVED", "ASK", *LATER} or request.called:
             return False
         request.refusal = error
         request.attempts += 1
-        pause = 0.0
-        if kind in LATER or request.attempts > _AT_ONCE:
+        delay = 0.0
+        if kind in LATER or request.attempts > _IMMEDIATE_REDIRECTS:
             self._cluster.refresh()
-            pause = min(CLIENT_RETRY_MAX_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2 ** min(request.attempts, 10))
+            delay = min(CLIENT_RETRY_MAX_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2 ** min(request.attempts, 10))
         if kind in LATER:
-            self.hold(request, pause)
+            self.hold(request, delay)
             return True
         slot, address = redirection_in(error.line, self._cluster.door.address)
         if kind == "ASK":
             Deferred.fromCoroutine(self._run_at(address, request)).addCallbacks(request.callback, request.errback)
             return True
         self._cluster.move(slot, address)
-        self.hold(request, pause)
+        self.hold(request, delay)
         return True
 
     async def finish(self) -> None:
-        """Take no more requests; return when those that were sent are answered, or their time is over."""
-        if self._held:
-            # It finds its way behind them, or does not, as they do.
+        """Stop accepting requests, and wait until those already submitted complete or time out."""
+        if self._queued:
+            # The PING queues after the waiting requests, so it completes or fails when they do.
             await DeferredList([self.submit(("PING",))], consumeErrors=True)
         self._is_closed = True
-        for timer in (self._beat, self._release):
+        for timer in (self._ticker, self._retry_timer):
             if timer is not None and timer.active():
                 timer.cancel()
-        self._beat = self._release = None
-        self._fail_held(lambda _: True, lambda _: _closed())
+        self._ticker = self._retry_timer = None
+        self._fail_queued(lambda _: True, lambda _: _closed_error())
         connections = [link.connection for link in self._cluster.links() if link.connection is not None]
-        # Their answers come last.
+        # Replies are ordered, so the reply to PING is the last one.
         last = [connection.request("PING").addTimeout(self._timeout, self._clock) for connection in connections if len(connection)]
         await DeferredList(last, consumeErrors=True)
 
-    def _is_hopeless(self, door: Link) -> bool:
-        """Say whether requests are better off with an error than with waiting for a server."""
-        if not door.rests:
+    def _should_fail_fast(self, default_link: Link) -> bool:
+        """Return whether requests should fail now instead of waiting for a server."""
+        if not default_link.rests:
             return False
-        for_long = self._clock.seconds() - door.down_since > self._timeout
-        return isinstance(door.fault, CommandError) or not door.was_made or for_long
+        timed_out = self._clock.seconds() - default_link.down_since > self._timeout
+        return isinstance(default_link.fault, CommandError) or not default_link.was_made or timed_out
 
     def release(self) -> None:
-        """Send what was kept, in its order."""
-        if self._release is not None and self._release.active():
-            self._release.cancel()
-        self._release = None
-        held, self._held = self._held, deque()
-        for request in held:
+        """Dispatch the queued requests in order."""
+        if self._retry_timer is not None and self._retry_timer.active():
+            self._retry_timer.cancel()
+        self._retry_timer = None
+        queued, self._queued = self._queued, deque()
+        for request in queued:
             self.dispatch(request)
 
-    def _start(self) -> None:
-        """Have time pass, while requests wait."""
-        if self._beat is None and not self._is_closed:
-            self._beat = self._clock.callLater(self._timeout / _TICKS, self._pass)
+    def _start_ticker(self) -> None:
+        """Start the timeout ticker, which runs while requests are pending."""
+        if self._ticker is None and not self._is_closed:
+            self._ticker = self._clock.callLater(self._timeout / _TICKS, self._on_tick)
 
-    def _pass(self) -> None:
-        """Give up what has taken too long, and connections that nothing comes over."""
-        self._beat = None
+    def _on_tick(self) -> None:
+        """Fail requests that have timed out, and close unresponsive connections."""
+        self._ticker = None
         self._tick += 1
-        late = self._tick - _TICKS
-        waits = False
+        expired_tick = self._tick - _TICKS
+        has_pending = False
         for link in list(self._cluster.links()):
             connection = link.connection
             if connection is None:
                 continue
-            connection.expire(late, self._overdue)
-            waits = waits or len(connection) > 0
+            connection.expire(expired_tick, self._timeout_error)
+            has_pending = has_pending or len(connection) > 0
             if connection.silence == _SILENT_TICKS:
-                # Others may know that it is dead.
+                # Other servers may already know that this one has failed.
                 self._cluster.refresh()
             elif connection.silence > _TICKS:
                 connection.close()
-        self._fail_held(lambda request: request.born <= late, self._unreached)
-        if waits or self._held:
-            self._start()
+        self._fail_queued(lambda request: request.born <= expired_tick, self._unreachable_error)
+        if has_pending or self._queued:
+            self._start_ticker()
 
-    def _fail_held(self, which: Callable[[Routed], bool], error: Callable[[Routed], Exception]) -> None:
-        held, self._held = self._held, deque()
+    def _fail_queued(self, predicate: Callable[[Routed], bool], error: Callable[[Routed], Exception]) -> None:
+        queued, self._queued = self._queued, deque()
         failed: list[Routed] = []
-        for request in held:
-            (failed if which(request) else self._held).append(request)
+        for request in queued:
+            (failed if predicate(request) else self._queued).append(request)
         for request in failed:
             if not request.called:
                 request.errback(error(request))
 
-    def _overdue(self) -> DeadlineError:
+    def _timeout_error(self) -> DeadlineError:
         return DeadlineError(f"no answer came within {self._timeout:g} s; whether the command ran is unknown")
 
-    def _unreached(self, request: Routed) -> Exception:
-        fault = request.refusal or self._cluster.door.fault
-        return UnreachableError(f"{request.name} found no server within {self._timeout:g} s{f': {fault}' if fault else ''}")
+    def _unreachable_error(self, request: Routed) -> Exception:
+        cause = request.refusal or self._cluster.door.fault
+        return UnreachableError(f"{request.name} found no server within {self._timeout:g} s{f': {cause}' if cause else ''}")
 
 
-def _closed() -> UnreachableError:
+def _closed_error() -> UnreachableError:
     return UnreachableError("the client is closed")

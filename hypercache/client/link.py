@@ -1,4 +1,4 @@
-"""A connection that is made again when it is lost, for as long as somebody wants it."""
+"""On-demand connection with reconnect back-off."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Link:
-    """Connects when it is wanted, at once where nothing has gone wrong lately, else after a pause that grows."""
+    """Connects on demand: immediately, or with exponential back-off after recent failures."""
 
     def __init__(
         self,
@@ -30,84 +30,84 @@ class Link:
         rng: random.Random,
         changed: Callable[[Link], None],
     ) -> None:
-        self.address = address  # as given, until a connection is made to another of several servers
+        self.address = address  # updated on connect, because ``open_`` may choose among several servers
         self._open = open_
         self._clock = clock
         self._rng = rng
-        self._changed = changed  # called when there is a connection, when it is lost, and when none could be made
+        self._on_change = changed  # called on connect, on disconnect and after a failed attempt
         self._attempt: Deferred[Any] | None = None
         self._timer: Any = None
         self._failures = 0
-        self._since = 0.0
-        self._next = 0.0
+        self._connected_at = 0.0
+        self._retry_at = 0.0
         self.was_made = False
-        self.down_since = clock.seconds()  # since when there is none, in the clock's seconds
-        self.connection: Connection | None = None  # None while there is none
-        self.fault: Exception | None = None  # why the last attempt failed; None where it did not, or there was none yet
+        self.down_since = clock.seconds()  # clock time of the last disconnect
+        self.connection: Connection | None = None  # None while disconnected
+        self.fault: Exception | None = None  # error of the last connection attempt, if it failed
 
     @property
     def rests(self) -> bool:
-        """Whether the last attempt has failed, and there is none now."""
+        """Whether the last attempt failed and no new one is in progress."""
         return self.fault is not None and self._attempt is None
 
     def want(self) -> None:
-        """See to it that there will be a connection."""
+        """Start connecting, unless the link is connected or already trying."""
         if self.connection is not None or self._attempt is not None or self._timer is not None:
             return
-        pause = self._next - self._clock.seconds()
-        if pause > 0:
-            self._timer = self._clock.callLater(pause, self._try)
+        delay = self._retry_at - self._clock.seconds()
+        if delay > 0:
+            self._timer = self._clock.callLater(delay, self._connect)
         else:
-            self._try()
+            self._connect()
 
     def close(self) -> list[Connection]:
-        """Make no more connections; return the one that there is."""
+        """Stop connecting and return the open connection, if any."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if self._attempt is not None:
             self._attempt.cancel()
-        self._changed = lambda _: None
+        self._on_change = lambda _: None
         return [self.connection] if self.connection is not None else []
 
-    def _try(self) -> None:
+    def _connect(self) -> None:
         self._timer = None
         self._attempt = attempt = self._open()
-        attempt.addCallbacks(self._made, self._failed)
+        attempt.addCallbacks(self._on_connect, self._on_failure)
 
-    def _made(self, connection: Connection) -> None:
+    def _on_connect(self, connection: Connection) -> None:
         self._attempt = None
-        self._since = self._clock.seconds()
+        self._connected_at = self._clock.seconds()
         self.connection, self.fault = connection, None
         self.address = connection.address
         self.was_made = True
-        connection.lost = self._lost
-        self._changed(self)
+        connection.lost = self._on_disconnect
+        self._on_change(self)
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         self._attempt = None
         if failure.check(CancelledError):
             return
         assert isinstance(failure.value, Exception)
         self.fault = failure.value
         self._failures += 1
-        self._fall_back()
-        self._changed(self)
+        self._back_off()
+        self._on_change(self)
 
-    def _lost(self, _: LinkLostError) -> None:
+    def _on_disconnect(self, _: LinkLostError) -> None:
         self.connection = None
         self.down_since = self._clock.seconds()
-        if self.down_since - self._since > RECONNECT_MAX_SECONDS:
-            # It was a good one: the next is made at once.
+        if self.down_since - self._connected_at > RECONNECT_MAX_SECONDS:
+            # The connection was long-lived: reconnect immediately.
             self._failures = 0
-            self._next = 0.0
+            self._retry_at = 0.0
         else:
-            # The first time it may have been a restart, or the network.
-            self._fall_back()
+            # The first loss causes no delay: it may be a restart or a network glitch.
+            self._back_off()
             self._failures += 1
-        self._changed(self)
+        self._on_change(self)
 
-    def _fall_back(self) -> None:
-        """Leave the server alone for a while."""
-        pause = min(RECONNECT_MAX_SECONDS, RECONNECT_FIRST_SECONDS * 2 ** min(self._failures - 1, 10)) if self._failures else 0.0
-        self._next = self._clock.seconds() + pause * self._rng.uniform(0.5, 1.0)
+    def _back_off(self) -> None:
+        """Set the time of the next attempt, with jitter."""
+        delay = min(RECONNECT_MAX_SECONDS, RECONNECT_FIRST_SECONDS * 2 ** min(self._failures - 1, 10)) if self._failures else 0.0
+        self._retry_at = self._clock.seconds() + delay * self._rng.uniform(0.5, 1.0)

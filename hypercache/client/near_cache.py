@@ -1,4 +1,4 @@
-"""Values kept in the program that reads them, until the server tells that they have changed."""
+"""Client-side cache, invalidated by the server (CLIENT TRACKING)."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ _MISSING: Final = object()
 
 
 class NearCache:
-    """The values of so many keys, those that were read last."""
+    """LRU cache of at most ``size`` string values."""
 
     def __init__(self, size: int) -> None:
         self._size = size
         self._values: OrderedDict[bytes, bytes | None] = OrderedDict()
-        self._asked: dict[bytes, object] = {}
+        self._in_flight: dict[bytes, object] = {}
         self.hits = 0
         self.misses = 0
 
     def __len__(self) -> int:
         return len(self._values)
 
-    def get(self, key: bytes, ask: Callable[[], Deferred[Any]]) -> Deferred[Any]:
-        """Return a key's value; where it is not known, by ``ask``, which uses a connection on which the server tells of changes."""
+    def get(self, key: bytes, fetch: Callable[[], Deferred[Any]]) -> Deferred[Any]:
+        """Return a key's value. On a miss, call ``fetch``, which must use a connection with tracking enabled."""
         values = self._values
         value = values.get(key, _MISSING)
         if value is not _MISSING:
@@ -37,33 +37,34 @@ class NearCache:
             self.hits += 1
             return succeed(value)
         self.misses += 1
-        # What is heard of the key until the answer comes may be of something later than that.
-        mark = self._asked[key] = object()
+        # An invalidation that arrives before the reply may be newer than the reply. It removes this token, so the reply is not
+        # cached.
+        token = self._in_flight[key] = object()
 
-        def keep(answer: bytes | Failure | None) -> bytes | Failure | None:
-            if self._asked.get(key) is mark:
-                del self._asked[key]
-                if answer is None or type(answer) is bytes:
-                    values[key] = answer
+        def store(reply: bytes | Failure | None) -> bytes | Failure | None:
+            if self._in_flight.get(key) is token:
+                del self._in_flight[key]
+                if reply is None or type(reply) is bytes:
+                    values[key] = reply
                     if len(values) > self._size:
                         values.popitem(last=False)
-            return answer
+            return reply
 
-        return ask().addBoth(keep)
+        return fetch().addBoth(store)
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """Drop keys that have changed, or may have."""
+        """Drop keys that may have changed."""
         for key in keys:
             self._values.pop(key, None)
-            self._asked.pop(key, None)
+            self._in_flight.pop(key, None)
 
     def clear(self) -> None:
-        """Drop all: nobody tells any more which have changed."""
+        """Drop all keys, for example because invalidations may have been missed."""
         self._values.clear()
-        self._asked.clear()
+        self._in_flight.clear()
 
     def hear(self, message: list[Any]) -> None:
-        """Take what a server says unasked."""
+        """Handle a push message from the server."""
         if message[0] == b"invalidate":
             if message[1] is None:
                 self.clear()

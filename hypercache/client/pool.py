@@ -1,4 +1,4 @@
-"""Connections for one request at a time: for commands that wait at the server, and for transactions that watch keys."""
+"""Pool of dedicated connections, for blocking commands and transactions with WATCH."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 class Singles:
-    """Such connections; some are kept for the next who needs one.
+    """Lends out connections for exclusive use, and keeps some idle ones for reuse.
 
-    Finding a server may take ``timeout`` seconds, and so may a reply, besides the time for which a command blocks. ``found``
-    returns when there is a server.
+    ``timeout`` limits, in seconds, both finding a server and waiting for a reply; the time for which a command blocks is added.
+    ``found`` waits until a server is available.
     """
 
     def __init__(
@@ -41,19 +41,19 @@ class Singles:
         self._dialler = dialler
         self._clock = clock
         self._timeout = timeout
-        self._found = found
+        self._wait_for_server = found
         self._idle: dict[Address, list[Connection]] = {}
-        self._taken: set[Connection] = set()
+        self._in_use: set[Connection] = set()
 
     async def run(self, request: list[bytes], slot: int, seconds: float, *, repeats: bool) -> Any:
-        """Run a command that waits at the server; `begin` has the arguments."""
+        """Run a blocking command. The arguments are as for `begin`."""
         connection, reply = await self.begin(request, slot, seconds, repeats=repeats)
         self.give_back(connection)
         return reply
 
     async def run_at(self, address: Address, request: Routed) -> Any:
-        """Run a command at the server to which its slot is on the way (``-ASK``)."""
-        connection = await self._take(address)
+        """Run a command on the server that is importing its slot (``-ASK``)."""
+        connection = await self._acquire(address)
         try:
             connection.request("ASKING").addErrback(lambda _: None)
             return await self.in_time(connection.request(*request.arguments))
@@ -63,20 +63,20 @@ class Singles:
     async def begin(
         self, request: list[bytes], slot: int, seconds: float | None = None, *, repeats: bool = True
     ) -> tuple[Connection, Any]:
-        """Run a command where its keys are; return the connection and the reply.
+        """Run a command on the owner of ``slot``, and return the connection, still checked out, and the reply.
 
-        ``slot`` is -1 for no keys. The command may block for ``seconds``: 0 is for ever, None not at all. ``repeats`` allows to
-        send it again when it is unknown whether it ran.
+        ``slot`` is -1 for no keys. The command may block for ``seconds``: 0 for no limit, None if it does not block. ``repeats``
+        allows a retry even though the command may have run.
         """
-        pause, since = CLIENT_RETRY_FIRST_SECONDS, None
+        delay, since = CLIENT_RETRY_FIRST_SECONDS, None
         while True:
             began = self._clock.seconds()
-            fault: Exception
+            last_error: Exception
             try:
-                connection = await self._take(await self._place_of(slot))
+                connection = await self._acquire(await self._address_for(slot))
                 try:
-                    asked = connection.request(*request)
-                    return connection, await (asked if seconds == 0 else self.in_time(asked, seconds or 0.0))
+                    sent = connection.request(*request)
+                    return connection, await (sent if seconds == 0 else self.in_time(sent, seconds or 0.0))
                 except BaseException:
                     self.give_back(connection)
                     raise
@@ -86,30 +86,30 @@ class Singles:
                     self._cluster.move(*redirection_in(error.line, self._cluster.door.address))
                 elif kind not in {"ASK", *LATER}:
                     raise
-                fault = error
+                last_error = error
             except UnreachableError as error:
-                fault = error
+                last_error = error
             except LinkLostError as error:
                 if not repeats:
                     name = request[0].decode("utf-8", "replace")
                     raise LinkLostError(f"{error}; whether {name} ran is unknown") from None
-                fault = error
+                last_error = error
             now = self._clock.seconds()
-            # One that has waited for long has all its time again.
+            # An attempt that blocked for longer than the timeout restarts the retry budget.
             since = now if since is None or now - began > self._timeout else since
-            if now - since + pause > self._timeout:
-                raise fault
+            if now - since + delay > self._timeout:
+                raise last_error
             self._cluster.refresh()
-            await deferLater(self._clock, pause)
-            pause = min(CLIENT_RETRY_MAX_SECONDS, 2 * pause)
+            await deferLater(self._clock, delay)
+            delay = min(CLIENT_RETRY_MAX_SECONDS, 2 * delay)
 
     def in_time(self, request: Deferred[Any], wait: float = 0.0) -> Deferred[Any]:
-        """Have a request fail where its answer takes longer than it may, besides the seconds that it waits at the server."""
-        return request.addTimeout(self._timeout + wait, self._clock, _overdue)
+        """Add the request timeout to a Deferred, extended by the ``wait`` seconds for which the command may block."""
+        return request.addTimeout(self._timeout + wait, self._clock, _on_timeout)
 
     def give_back(self, connection: Connection) -> None:
-        """Have a connection back that has nothing of its last user's on it; one that still waits for an answer ends."""
-        self._taken.remove(connection)
+        """Return a connection to the pool. It must carry no session state. It is closed if a reply is still pending."""
+        self._in_use.remove(connection)
         idle = self._idle.setdefault(connection.address, [])
         if connection.is_open and not len(connection) and len(idle) < CLIENT_SINGLE_IDLE_COUNT:
             idle.append(connection)
@@ -117,30 +117,30 @@ class Singles:
             connection.close()
 
     def connections(self) -> list[Connection]:
-        """Return all of them."""
-        return [*self._taken, *(each for idle in self._idle.values() for each in idle)]
+        """Return all connections, in use or idle."""
+        return [*self._in_use, *(each for idle in self._idle.values() for each in idle)]
 
-    async def _place_of(self, slot: int) -> Address:
-        """Return which server to ask."""
+    async def _address_for(self, slot: int) -> Address:
+        """Return the address of the server for a slot."""
         cluster = self._cluster
         if not cluster.is_known or cluster.door.connection is None:
-            await self._found()
+            await self._wait_for_server()
         link = cluster.owners[slot] if slot >= 0 else cluster.door
         return link.address if link.fault is None else cluster.door.address
 
-    async def _take(self, address: Address) -> Connection:
+    async def _acquire(self, address: Address) -> Connection:
         idle = self._idle.get(address, [])
         while idle:
             connection = idle.pop()
             if connection.is_open:
                 break
         else:
-            if len(self._taken) >= CLIENT_SINGLE_MAX_COUNT:
+            if len(self._in_use) >= CLIENT_SINGLE_MAX_COUNT:
                 raise BusyError(f"{CLIENT_SINGLE_MAX_COUNT:,} commands and transactions have connections of their own already")
             connection = await self._dialler.open(address)
-        self._taken.add(connection)
+        self._in_use.add(connection)
         return connection
 
 
-def _overdue(_: object, seconds: float) -> Any:
+def _on_timeout(_: object, seconds: float) -> Any:
     raise DeadlineError(f"no answer came within {seconds:g} s; whether the command ran is unknown")

@@ -1,4 +1,4 @@
-"""Where a client's servers are, as people write it: HOST:PORT, HOST, ``redis://``, ``rediss://``, ``unix:``."""
+"""Parser for server addresses: HOST:PORT, HOST, ``redis://``, ``rediss://`` and ``unix:``."""
 
 from __future__ import annotations
 
@@ -16,39 +16,39 @@ _FORMS: Final = "write HOST:PORT, [IPV6]:PORT, redis://USER:PASSWORD@HOST:PORT/D
 _SCHEMES: Final = {"redis": False, "rediss": True}
 
 Address = tuple[str, int]
-"""Host and port; of a UNIX socket its path, and 0."""
+"""Host and port, or the path of a UNIX socket and 0."""
 
 
 class Servers(msgspec.Struct, frozen=True):
-    """What addresses say."""
+    """Parsed server addresses and the connection options in them."""
 
-    addresses: tuple[Address, ...]  # of the servers, each once
-    is_secure: bool = False  # whether they are spoken to over TLS
-    # `user`, `password`, `database`: as a URL has them; None where none does.
+    addresses: tuple[Address, ...]  # without duplicates
+    is_secure: bool = False  # whether to use TLS
+    # `user`, `password` and `database` come from the URLs; None if no URL has them.
     user: str | None = None
     password: str | None = None
     database: int | str | None = None
 
 
 def shown(address: Address) -> str:
-    """Return an address as text."""
+    """Format an address for messages."""
     host, port = address
     return format_address(host, port) if port else f"unix:{host}"
 
 
 def parse_servers(*texts: str) -> Servers:
-    """Return what addresses say; commas or spaces separate them. Raises ConfigurationError if one is wrong or they conflict."""
+    """Parse addresses separated by commas or spaces. Raises ConfigurationError if they are invalid or conflict."""
     found = [_parse(each) for text in texts for each in text.replace(",", " ").split()]
     if not found:
         raise ConfigurationError(f"there is no server to ask; {_FORMS}")
-    said: dict[str, set[object]] = {}
+    options: dict[str, set[object]] = {}
     for name in ("is_secure", "user", "password", "database"):
-        said[name] = {getattr(each, name) for each in found} - {None}
-        if len(said[name]) > 1:
+        options[name] = {getattr(each, name) for each in found} - {None}
+        if len(options[name]) > 1:
             what = "some servers are to be spoken to over TLS and some are not" if name == "is_secure" else f"they differ in {name}"
             raise ConfigurationError(f"all servers of a client belong to one cluster, and {what}")
     addresses = dict.fromkeys(address for each in found for address in each.addresses)
-    return Servers(tuple(addresses), **{name: next(iter(values), None) for name, values in said.items()})  # type: ignore[arg-type]
+    return Servers(tuple(addresses), **{name: next(iter(values), None) for name, values in options.items()})  # type: ignore[arg-type]
 
 
 def _parse(text: str) -> Servers:
@@ -63,7 +63,7 @@ def _parse(text: str) -> Servers:
         parts = urlsplit(f"redis://{rest}")
         host, port = parts.hostname or "localhost", parts.port or DEFAULT_PORT
     except ValueError as error:
-        # Without the password.
+        # Keep the password out of the message.
         raise ConfigurationError(f"{scheme}://…{rest.rpartition('@')[2]} is no address: {error}; {_FORMS}") from None
     options = dict(parse_qsl(parts.query))
     database = unquote(parts.path.strip("/")) or options.pop("db", "")
@@ -79,7 +79,7 @@ def _parse(text: str) -> Servers:
 
 
 def _address(text: str, given: str) -> Address:
-    """Return host and port, the default one where there is none."""
+    """Parse HOST or HOST:PORT."""
     is_bare = text.count(":") > 1 and not text.startswith("[")
     if is_bare or ":" not in text.rpartition("]")[2]:
         text = f"[{text}]:{DEFAULT_PORT}" if is_bare else f"{text}:{DEFAULT_PORT}"

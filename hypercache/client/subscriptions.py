@@ -1,4 +1,4 @@
-"""Channels that a program listens to, whatever becomes of its connection."""
+"""Pub/sub subscriptions that survive reconnects."""
 
 from __future__ import annotations
 
@@ -17,35 +17,35 @@ if TYPE_CHECKING:
 
 
 Handler = Callable[[str, bytes], Awaitable[object] | object]
-"""Takes the channel and the message; may be a coroutine function."""
+"""Called with the channel and the message; may be a coroutine function."""
 
 _MESSAGES: Final = {b"message": "SUBSCRIBE", b"pmessage": "PSUBSCRIBE"}
 _log = Logger()
 
 
 class Subscriptions:
-    """What is listened to, over a connection of its own.
+    """The client's subscriptions, on a dedicated connection.
 
-    ``open_`` connects to a server that receives all messages. Finding one may take ``timeout`` seconds.
+    ``open_`` connects to a server that receives all messages. ``timeout`` limits that, in seconds.
     """
 
     def __init__(self, open_: Callable[[], Deferred[Connection]], clock: Any, rng: random.Random, timeout: float) -> None:
         self._clock = clock
         self._timeout = timeout
-        self._link = Link(("", 0), open_, clock, rng, self._changed)
+        self._link = Link(("", 0), open_, clock, rng, self._on_link_change)
         self._handlers: dict[tuple[str, bytes], list[Handler]] = {}
-        self._awaited: dict[tuple[str, bytes], list[Deferred[None]]] = {}
+        self._unconfirmed: dict[tuple[str, bytes], list[Deferred[None]]] = {}
 
     def add(self, verb: str, channel: bytes, handler: Handler) -> Deferred[None]:
-        """Listen to a channel (``SUBSCRIBE``) or a pattern (``PSUBSCRIBE``). The Deferred fires when the server has confirmed."""
+        """Subscribe to a channel (``SUBSCRIBE``) or pattern (``PSUBSCRIBE``). The Deferred fires when the server confirms."""
         topic = verb, channel
         handlers = self._handlers.setdefault(topic, [])
         handlers.append(handler)
-        heard: Deferred[None] = Deferred()
-        if len(handlers) > 1 and topic not in self._awaited and self._link.connection is not None:
-            heard.callback(None)
-            return heard
-        self._awaited.setdefault(topic, []).append(heard)
+        confirmed: Deferred[None] = Deferred()
+        if len(handlers) > 1 and topic not in self._unconfirmed and self._link.connection is not None:
+            confirmed.callback(None)
+            return confirmed
+        self._unconfirmed.setdefault(topic, []).append(confirmed)
         if self._link.connection is None:
             self._link.want()
         elif len(handlers) == 1:
@@ -53,13 +53,13 @@ class Subscriptions:
 
         def give_up(_: object, seconds: float) -> None:
             self.remove(verb, channel, handler)
-            fault = self._link.fault
-            raise UnreachableError(f"{verb} found no server within {seconds:g} s{f': {fault}' if fault else ''}")
+            cause = self._link.fault
+            raise UnreachableError(f"{verb} found no server within {seconds:g} s{f': {cause}' if cause else ''}")
 
-        return heard.addTimeout(self._timeout, self._clock, give_up)
+        return confirmed.addTimeout(self._timeout, self._clock, give_up)
 
     def remove(self, verb: str, channel: bytes, handler: Handler | None) -> None:
-        """Listen no more, with this handler or with none."""
+        """Remove one handler, or all if ``handler`` is None. Unsubscribe when the last one is gone."""
         topic = verb, channel
         handlers = self._handlers.get(topic, [])
         handlers[:] = [each for each in handlers if handler is not None and each != handler]
@@ -69,54 +69,54 @@ class Subscriptions:
                 self._send(self._link.connection, verb.replace("SUB", "UNSUB"), [channel])
 
     def close(self) -> list[Connection]:
-        """Listen to nothing any more; return the connection that there is."""
+        """Drop all subscriptions and return the open connection, if any."""
         self._handlers.clear()
         return self._link.close()
 
-    def _changed(self, link: Link) -> None:
+    def _on_link_change(self, link: Link) -> None:
         connection = link.connection
         if connection is None:
             if self._handlers:
                 link.want()
             return
-        connection.pushed = self._hear
+        connection.pushed = self._on_push
         for verb in ("SUBSCRIBE", "PSUBSCRIBE"):
             channels = [channel for each, channel in self._handlers if each == verb]
             if channels:
                 self._send(connection, verb, channels)
 
     def _send(self, connection: Connection, verb: str, channels: list[bytes]) -> None:
-        """Send a command that is answered by pushes alone, and PING behind it: its answer says that these were sent."""
+        """Send a command that only yields push messages, followed by a PING whose reply serves as the confirmation."""
         request = Request()
         connection.send(request, pack((verb, *channels)) + pack(("PING",)))
         request.addCallbacks(
-            lambda _: self._settle(verb, channels, None), lambda failure: self._fail(verb, channels, failure.value)
+            lambda _: self._complete(verb, channels, None), lambda failure: self._fail(verb, channels, failure.value)
         )
 
     def _fail(self, verb: str, channels: list[bytes], error: Exception) -> None:
         if isinstance(error, LinkLostError):
-            # They are asked for again over the next connection.
+            # The next connection subscribes again.
             return
         for channel in channels:
             self._handlers.pop((verb, channel), None)
-        self._settle(verb, channels, error)
+        self._complete(verb, channels, error)
         if self._link.connection is not None:
-            # The answer to PING is on its way, and belongs to nothing.
+            # The error took the place of the PING's reply, which would now be matched to the wrong request.
             self._link.connection.close()
 
-    def _settle(self, verb: str, channels: list[bytes], error: Exception | None) -> None:
+    def _complete(self, verb: str, channels: list[bytes], error: Exception | None) -> None:
         for channel in channels:
-            for heard in self._awaited.pop((verb, channel), ()):
-                if heard.called:
+            for confirmed in self._unconfirmed.pop((verb, channel), ()):
+                if confirmed.called:
                     continue
                 if error is None:
-                    heard.callback(None)
+                    confirmed.callback(None)
                 else:
-                    heard.errback(error)
+                    confirmed.errback(error)
         if isinstance(error, CommandError):
             _log.error("{verb} was refused: {reason}", verb=verb, reason=error.line)
 
-    def _hear(self, message: list[Any]) -> None:
+    def _on_push(self, message: list[Any]) -> None:
         verb = _MESSAGES.get(message[0])
         if verb is None:
             return
@@ -124,7 +124,7 @@ class Subscriptions:
         for handler in tuple(self._handlers.get((verb, topic), ())):
             try:
                 done = handler(channel.decode("utf-8", "surrogateescape"), data)
-            except Exception:  # noqa: BLE001 - the program's own
+            except Exception:  # noqa: BLE001 - application code
                 _log.failure("a handler of {channel} failed", channel=channel)
                 continue
             if isinstance(done, Coroutine):

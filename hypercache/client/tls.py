@@ -1,4 +1,4 @@
-"""TLS of a client: whom it trusts, and who it says that it is."""
+"""Client-side TLS: trusted CAs and the client certificate."""
 
 from __future__ import annotations
 
@@ -17,37 +17,36 @@ if TYPE_CHECKING:
 
 
 class ClientTLS:
-    """Wraps connections in TLS. The server's certificate must be for the host that is dialled.
+    """TLS options for client connections. The server's certificate must match the host name.
 
-    ``ca`` is a file of authorities; by default the system's are trusted. ``certificate`` is a file with the client's own
-    certificate, and ``key`` one with its key, unless both are in one file. Raises ConfigurationError for unusable files; the text
-    says what to do.
+    ``ca`` is a file of CA certificates; the default is the system's trust store. ``certificate`` is the client certificate file,
+    and ``key`` its private key file, unless both are in one file. Raises ConfigurationError if a file is unusable.
     """
 
     def __init__(self, ca: str = "", certificate: str = "", key: str = "") -> None:
         if key and not certificate:
             raise ConfigurationError(f"key = {key!r}: it is of no certificate; name that, too")
-        self._trusted: Any = None
+        self._trust_root: Any = None
         if ca:
-            self._trusted = trustRootFromCertificates(
+            self._trust_root = trustRootFromCertificates(
                 [Certificate(crypto.X509.from_cryptography(each)) for each in read_chain("ca", ca)]
             )
         self._by_host: dict[str, IOpenSSLClientConnectionCreator] = {}
-        self._own: dict[str, Any] = {}
+        self._identity: dict[str, Any] = {}
         if certificate:
             leaf, *others = read_chain("certificate", certificate)
-            secret = read_key("key", key or certificate)
-            if secret.public_key() != leaf.public_key():
+            private_key = read_key("key", key or certificate)
+            if private_key.public_key() != leaf.public_key():
                 raise ConfigurationError(f"key: {key or certificate} is not the key of the first certificate in {certificate}")
-            self._own = {"privateKey": secret, "certificate": leaf, "extraCertChain": others}
+            self._identity = {"privateKey": private_key, "certificate": leaf, "extraCertChain": others}
 
     @staticmethod
     def explain(reason: Failure) -> str:
-        """Return why a connection has ended, in words."""
+        """Return a readable reason for a lost connection."""
         return explain(reason) or reason.getErrorMessage()
 
     def for_host(self, host: str) -> IOpenSSLClientConnectionCreator:
-        """Return what makes the connections to a host TLS ones."""
+        """Return the TLS connection creator for a host."""
         if host not in self._by_host:
-            self._by_host[host] = optionsForClientTLS(host, self._trusted, extraCertificateOptions=dict(self._own))
+            self._by_host[host] = optionsForClientTLS(host, self._trust_root, extraCertificateOptions=dict(self._identity))
         return self._by_host[host]

@@ -1,4 +1,4 @@
-"""What servers say of their cluster: who holds which slots, and where any client is answered of all keys."""
+"""Parsers for topology replies: CLUSTER SLOTS, HYPERCACHE.NODE LIST and redirects."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ if TYPE_CHECKING:
     from hypercache.client.servers import Address
 
 
-def slots_in(reply: Any, asked: Address) -> list[Address | None]:
-    """Return the primary of each slot, None for none. A server without a host is on the host that was ``asked``."""
+def slots_in(reply: Any, source: Address) -> list[Address | None]:
+    """Return the primary of each slot, or None if unassigned. An empty host means the host of ``source``."""
     owners: list[Address | None] = [None] * SLOTS
     for first, last, (host, port, *_), *_ in reply:
-        owners[first : last + 1] = [(host.decode() if host else asked[0], port)] * (last + 1 - first)
+        owners[first : last + 1] = [(host.decode() if host else source[0], port)] * (last + 1 - first)
     return owners
 
 
 def doors_in(reply: Any) -> list[Address]:
-    """Return where nodes of HyperCache answer of all keys, by the reply to HYPERCACHE.NODE LIST."""
-    doors = []
+    """Return the nodes' client addresses, which serve all keys, from the reply to HYPERCACHE.NODE LIST."""
+    addresses = []
     for node in reply:
         try:
             host, port = parse_address(node[b"client-address"].decode())
             if host in ANYWHERE:
                 host, _ = parse_address(node[b"address"].decode())
         except ConfigurationError:
-            # It has no port for clients.
+            # The node has no client port.
             continue
-        doors.append((host, port))
-    return doors
+        addresses.append((host, port))
+    return addresses
 
 
-def redirection_in(line: str, asked: Address) -> tuple[int, Address]:
-    """Return slot and server of ``MOVED slot host:port`` or ``ASK …``. Without a host it is on the one that was ``asked``."""
-    _, slot, where = line.split(" ", 2)
-    host, _, port = where.rpartition(":")
-    return int(slot), (host.strip("[]") or asked[0], int(port))
+def redirection_in(line: str, source: Address) -> tuple[int, Address]:
+    """Parse ``MOVED slot host:port`` or ``ASK …`` into slot and address. An empty host means the host of ``source``."""
+    _, slot, target = line.split(" ", 2)
+    host, _, port = target.rpartition(":")
+    return int(slot), (host.strip("[]") or source[0], int(port))

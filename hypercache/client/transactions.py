@@ -1,4 +1,4 @@
-"""Commands that run together, from MULTI to EXEC."""
+"""Client-side MULTI/EXEC transactions."""
 
 from __future__ import annotations
 
@@ -22,84 +22,84 @@ if TYPE_CHECKING:
 
 
 class Queued(Deferred[Any]):
-    """The reply to a command of a transaction."""
+    """Deferred reply to a command in a transaction."""
 
     def __await__(self) -> Generator[Deferred[Any], None, Any]:
-        """Wait for it, unless that would be for ever."""
+        """Wait for the reply. Raises if the transaction has not run yet, since waiting would deadlock."""
         if not self.called:
             raise HyperCacheError("the commands of a transaction run when its block ends: await this behind it, or ask with read()")
         return super().__await__()
 
 
-class _Step(Unheeded):
-    """Takes what the server says of a command before EXEC."""
+class _QueueingReply(Unheeded):
+    """Receives the reply to MULTI or to a queued command, and records errors."""
 
-    def __init__(self, faults: list[CommandError]) -> None:
+    def __init__(self, errors: list[CommandError]) -> None:
         super().__init__()
-        self._faults = faults
+        self._errors = errors
 
     def refuse(self, error: CommandError) -> None:
-        self._faults.append(error)
+        self._errors.append(error)
 
 
 class Batch(Routed):
-    """All of a transaction as one request, whose reply is that to EXEC."""
+    """A whole transaction as one request. Its reply is the reply to EXEC."""
 
-    commands: Sequence[tuple[Argument, ...]]  # what stands between MULTI and EXEC
-    faults: list[CommandError]  # what the server refused of that
+    commands: Sequence[tuple[Argument, ...]]  # the commands between MULTI and EXEC
+    faults: list[CommandError]  # errors returned while the commands were queued
 
     def slot(self) -> int:
-        """Return the slot of all keys; -1 where there is none, or more than one."""
-        rules = self.dispatcher.rules
-        slots = {rules.find(request).slot_of(request) for request in map(as_bytes, self.commands)} - {-1}
+        """Return the slot of all keys, or -1 if there is no single slot."""
+        command_table = self.dispatcher.rules
+        slots = {command_table.find(request).slot_of(request) for request in map(as_bytes, self.commands)} - {-1}
         return slots.pop() if len(slots) == 1 else -1
 
     def may_repeat(self) -> bool:
-        """Say whether all of it may run again."""
-        rules, writes = self.dispatcher.rules, self.dispatcher.repeat_writes
-        return all(rules.find(request).may_repeat(request, writes=writes) for request in map(as_bytes, self.commands))
+        """Return whether all commands are safe to retry."""
+        command_table, writes = self.dispatcher.rules, self.dispatcher.repeat_writes
+        return all(command_table.find(request).may_repeat(request, writes=writes) for request in map(as_bytes, self.commands))
 
     def go(self, connection: Connection) -> None:
-        """Leave in one piece."""
+        """Send the transaction in one write."""
         self.faults = send_together(connection, self, self.commands)
 
     def refuse(self, error: CommandError) -> None:
-        """Take the cause in place of EXECABORT, which says only that there is one."""
+        """Report the first queueing error instead of the generic EXECABORT."""
         super().refuse(self.faults[0] if self.faults else error)
 
 
 def send_together(connection: Connection, request: Request, commands: Sequence[tuple[Argument, ...]]) -> list[CommandError]:
-    """Send MULTI, commands and EXEC; return what will have the errors of all but EXEC when that is answered."""
-    faults: list[CommandError] = []
+    """Send MULTI, the commands and EXEC. The returned list holds the queueing errors once EXEC has its reply."""
+    errors: list[CommandError] = []
     parts = [("MULTI",), *commands, ("EXEC",)]
     packed = b"".join(map(pack, parts))
-    connection.send(request, packed, [_Step(faults) for _ in parts[1:]])
-    return faults
+    connection.send(request, packed, [_QueueingReply(errors) for _ in parts[1:]])
+    return errors
 
 
 class Transaction(Commands):
-    """Collects commands, and runs them when its block ends: all of them, with nobody else's between them.
+    """Queues commands and runs them atomically when the ``async with`` block ends.
 
-    Each method returns a Deferred as the client's does. It fires when the block has ended.
+    Each method returns a Deferred, as the client's methods do. It fires after the block has ended.
     """
 
     def __init__(
         self,
         run: Callable[[Sequence[tuple[Argument, ...]]], Deferred[Any]],
-        singles: Singles,
+        pool: Singles,
         watched: tuple[bytes | str, ...],
         ended: Callable[[Sequence[tuple[Argument, ...]]], None],
     ) -> None:
         self._run = run
-        self._singles = singles
+        self._pool = pool
         self._watched = watched
-        self._ended = ended
+        self._on_end = ended
         self._connection: Connection | None = None
         self._commands: list[tuple[Argument, ...]] = []
         self._replies: list[Deferred[Any]] = []
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
-        """Add a command; its Deferred has the reply when the block has ended."""
+        """Queue a command. Its Deferred fires after the block has ended."""
         if refusal := refusal_of(as_bytes(arguments)):
             raise HyperCacheError(refusal)
         self._commands.append(arguments)
@@ -107,16 +107,16 @@ class Transaction(Commands):
         return self._replies[-1]
 
     async def read(self, *arguments: Argument) -> Any:
-        """Run a command at once, before the others: what these do can depend on it. The transaction must watch the keys."""
+        """Run a command immediately, so that the queued commands can depend on its reply. Requires watched keys."""
         if self._connection is None:
             raise HyperCacheError("read() is for a transaction that watches what it reads: client.transaction(KEY, …)")
-        return await self._singles.in_time(self._connection.request(*arguments))
+        return await self._pool.in_time(self._connection.request(*arguments))
 
     async def __aenter__(self) -> Self:
         if self._watched:
             keys = as_bytes(self._watched)
             slots = {slot_of(key) for key in keys}
-            self._connection, _ = await self._singles.begin([b"WATCH", *keys], slots.pop() if len(slots) == 1 else -1)
+            self._connection, _ = await self._pool.begin([b"WATCH", *keys], slots.pop() if len(slots) == 1 else -1)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -130,13 +130,13 @@ class Transaction(Commands):
             if connection is not None:
                 if kind is not None:
                     connection.close()
-                self._singles.give_back(connection)
+                self._pool.give_back(connection)
 
     async def _commit(self) -> None:
         try:
             replies = await (self._run(self._commands) if self._connection is None else self._run_watched(self._connection))
         finally:
-            self._ended(self._commands)
+            self._on_end(self._commands)
         if replies is None:
             raise ConflictError(f"{', '.join(map(str, self._watched))}: changed by others; nothing of the transaction was done")
         for deferred, reply in zip(self._replies, replies, strict=True):
@@ -148,11 +148,11 @@ class Transaction(Commands):
 
     async def _run_watched(self, connection: Connection) -> Any:
         request = Request()
-        faults = send_together(connection, request, self._commands)
+        errors = send_together(connection, request, self._commands)
         try:
-            return await self._singles.in_time(request)
+            return await self._pool.in_time(request)
         except CommandError as error:
-            cause = faults[0] if faults else error
+            cause = errors[0] if errors else error
             if cause.line.partition(" ")[0] in {"MOVED", "ASK", *LATER}:
                 raise ConflictError(
                     f"the keys went to another server meanwhile; nothing of the transaction was done: {cause}"
