@@ -27,7 +27,7 @@ MODULES = sorted((ROOT / "hypercache").rglob("*.py"))
 def listed() -> list[str]:
     """Return the packages and modules in the order of the page: each may import those before it."""
     page = (ROOT / "docs" / "architecture.md").read_text()
-    (block,) = re.findall(r"## Who imports whom\n.*?```text\n(.*?)```", page, re.DOTALL)
+    (block,) = re.findall(r"## Package layers\n.*?```text\n(.*?)```", page, re.DOTALL)
     return [name for line in block.splitlines() for name in line.split("  ")[0].split(", ")]
 
 

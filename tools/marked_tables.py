@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the tables that docs/ has between marks: of messages and of metrics, from their declarations."""
+"""Regenerates the message and metric tables between the markers in docs/reference."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ TABLES: Final = {
 
 
 def page(name: str) -> str:
-    """Return a page with its tables as they should be."""
-    begin, made, end = TABLES[name]
+    """Return a page with its tables regenerated."""
+    begin, generate, end = TABLES[name]
     before, found, rest = (DOCS / name).read_text(encoding="utf-8").partition(begin)
-    _, ended, behind = rest.partition(end)
+    _, ended, after = rest.partition(end)
     assert found, f"{name} lacks {begin}"
     assert ended, f"{name} lacks {end}"
-    return f"{before}{begin}\n\n{made()}\n\n{end}{behind}"
+    return f"{before}{begin}\n\n{generate()}\n\n{end}{after}"
 
 
 if __name__ == "__main__":

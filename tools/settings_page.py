@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes docs/reference/settings.md from the declarations of the settings, and from the comments of etc/node.toml."""
+"""Generates docs/reference/settings.md from the setting declarations and the comments in etc/node.toml."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ EXAMPLE: Final = ROOT / "etc" / "node.toml"
 PAGE: Final = ROOT / "docs" / "reference" / "settings.md"
 
 HEAD: Final = """
-# All settings
+# Settings
 
 `make pages` generates this page. [Configuration](../guide/configuration.md) explains how to set these; none is required.
-A start takes them all; the table says which of them SIGHUP takes, too.
+A setting marked "Reloadable" can be changed with SIGHUP; the others need a restart.
 """
 
 _SETTING: Final = re.compile(r"#(\w+) = ")
@@ -29,7 +29,7 @@ _UNITS: Final = ((1 << 30, "gb"), (1 << 20, "mb"), (1 << 10, "kb"))
 
 
 def comments() -> dict[str, str]:
-    """Return what etc/node.toml says of each section and setting; a comment holds for all settings below it up to the next."""
+    """Return the comment in etc/node.toml for each section and setting. A comment applies until the next one."""
     found: dict[str, str] = {}
     section, ended = "", False
     said: list[str] = []
@@ -51,7 +51,7 @@ def comments() -> dict[str, str]:
 
 
 def default(name: str, value: object) -> str:
-    """Return a default as people write it."""
+    """Format a default value, with a unit for sizes."""
     if name in SIZES and value:
         assert isinstance(value, int)
         for unit, ending in _UNITS:
@@ -61,7 +61,7 @@ def default(name: str, value: object) -> str:
 
 
 def bounds(name: str, kind: object) -> str:
-    """Return what a setting may be."""
+    """Describe the allowed values of a setting."""
     if name in CHOICES:
         return ", ".join(CHOICES[name])
     if kind not in (int, float):
@@ -70,14 +70,14 @@ def bounds(name: str, kind: object) -> str:
     least, most = LOWEST.get(name), HIGHEST.get(name)
     if most is not None and most < 1 << 20:
         return f"{what}, {least or 0:g} to {most:g}"
-    return what if least is None else f"{what}, from {least:g}"
+    return what if least is None else f"{what}, at least {least:g}"
 
 
-def taken(name: str) -> str:
-    """Return how a setting changes while a node runs; nothing where only a start takes it."""
+def reload_note(name: str) -> str:
+    """Return how a setting can be changed at run time, or an empty string if it needs a restart."""
     if name in PARAMETERS:
-        return f". SIGHUP takes it, and CONFIG SET as `{PARAMETERS[name]}`"
-    return ". SIGHUP takes it" if name in LIMITS else ""
+        return f". Reloadable; CONFIG SET `{PARAMETERS[name]}`"
+    return ". Reloadable" if name in LIMITS else ""
 
 
 def page() -> str:
@@ -88,12 +88,12 @@ def page() -> str:
         lines += [f"## `[{section}]`", ""]
         if said[section]:
             lines += [said[section], ""]
-        lines += ["| setting | default | may be | says |", "|---|---|---|---|"]
+        lines += ["| setting | default | values | description |", "|---|---|---|---|"]
         for key, kind in get_type_hints(cls).items():
             name = f"{section}.{key}"
             shown = default(name, getattr(getattr(Settings(), section), key))
-            # What is said of one port's certificates holds for all three.
-            text = (said[name] or said.get(f"cluster_tls.{key}", "")) + taken(name)
+            # The three TLS sections share the comments of cluster_tls.
+            text = (said[name] or said.get(f"cluster_tls.{key}", "")) + reload_note(name)
             lines.append(f"| `{name}` | `{shown}` | {bounds(name, kind)} | {text.replace('|', chr(92) + '|')} |")
         lines.append("")
     return "\n".join(lines)

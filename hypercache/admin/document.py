@@ -27,7 +27,7 @@ def metric_tables() -> str:
     """Return the tables of all metrics in Markdown."""
     lines = []
     for title, sections in _TITLES.items():
-        lines += [f"### {title}", "", "| metric | kind | `/stats` | says |", "|---|---|---|---|"]
+        lines += [f"### {title}", "", "| metric | type | `/stats` | description |", "|---|---|---|---|"]
         lines += [row for name, section in sections.items() for row in _rows(name, section)]
         lines.append("")
     return "\n".join(lines).rstrip()

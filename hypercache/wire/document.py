@@ -16,7 +16,7 @@ END: Final = "<!-- messages: end -->"
 
 def message_table(schema: Schema = SCHEMA) -> str:
     """Return the table of all messages in Markdown."""
-    lines = ["| type | name | payload, in order | what it is |", "|---|---|---|---|"]
+    lines = ["| type | name | payload, in order | description |", "|---|---|---|---|"]
     for cls in schema:
         summary = (cls.__doc__ or "").strip().splitlines()[0]
         lines.append(f"| 0x{cls.TYPE:02X} | {cls.__name__} | {layout(cls) or 'empty'} | {summary} |")

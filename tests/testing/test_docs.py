@@ -17,10 +17,10 @@ def test_the_example_runs() -> None:
     assert names["group"].invariants.violation is None
 
 
-def test_every_module_is_in_the_table() -> None:
+def test_every_folder_is_in_the_table() -> None:
     directory = Path(__file__).parents[2] / "hypercache" / "testing"
     named = set(re.findall(r"`(\w+)`", DOCUMENT.read_text()))
-    assert {path.stem for path in directory.glob("*.py")} - {"__init__", "__main__"} <= named
+    assert {path.parent.name for path in directory.glob("*/__init__.py")} <= named
 
 
 def test_every_kind_of_fault_has_a_weight() -> None:

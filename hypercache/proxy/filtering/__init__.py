@@ -1,1 +1,1 @@
-"""Cuckoo filters of what nodes hold, told to who asks less for them (docs/internals/filters.md)."""
+"""Cuckoo filters of each node's keys, pushed to proxies to avoid requests for missing keys (docs/internals/caching.md)."""

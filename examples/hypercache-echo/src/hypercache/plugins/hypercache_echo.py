@@ -1,4 +1,4 @@
-"""Where HyperCache finds the plug-ins of hypercache-echo."""
+"""The plug-in instances that HyperCache discovers."""
 
 from hypercache_echo.bounded import bounded_add, bounded_get
 from hypercache_echo.command import echo_reverse
