@@ -198,7 +198,8 @@ class IStorageBackend(Interface):
     order it
     comes and however often; a deletion is a record without a value (a tombstone), and stays likewise until it is collected. Every
     method returns a Deferred; it fails with a BackendError, whose ``retryable`` says whether the same may succeed later.
-    A value that is no string is an `Encoded` of `hypercache.store.types`, and must come back as one.
+    A value that is no string is an `Encoded` of `hypercache.store.types`, and must come back as one. A storage node checks this
+    at start-up; if the check fails, the cluster accepts only strings.
     Several storage nodes may share one server: what one has written, the others read.
     """
 

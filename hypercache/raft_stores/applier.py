@@ -17,7 +17,7 @@ from hypercache.resp.stats.slowlog_monitor import Observed
 from hypercache.values.encoding_limits import Packing
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from hypercache.store import Store
 
@@ -36,6 +36,7 @@ class _Server:
     packing = Packing()
     router = None
     steps = None
+    unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
         self.table = table
@@ -48,10 +49,6 @@ class _Server:
     def draw(self, chance: int) -> None:
         self.chance = chance
         self._rng = None
-
-    def all_can(self, name: str) -> bool:
-        """Say yes: who proposed an entry has seen to that."""
-        return True
 
     @property
     def rng(self) -> random.Random:

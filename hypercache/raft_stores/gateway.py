@@ -47,7 +47,7 @@ _FIRST_WRITES: Final = frozenset(
         "rename", "renamenx", "set", "setbit", "setex", "setnx", "setrange", "unlink",
     )
 )  # fmt: skip
-"""The writes that every version runs that keeps stores of level raft; later ones know further (`Capability.TYPES`)."""
+"""The writes that every version runs that keeps stores of level raft; others need the feature ``RAFT_COMMANDS``."""
 
 
 class Log(Protocol):
@@ -74,11 +74,10 @@ class Gateway:
     takes nothing along: it could not tell what is too much.
     """
 
-    def __init__(self, log: Log, stores: RaftStores, clock: Any, all_can: Callable[[str], bool] = lambda name: True) -> None:
+    def __init__(self, log: Log, stores: RaftStores, clock: Any) -> None:
         self._log = log
-        # Says whether every member can do something, the name of a `hypercache.wire.Capability`: one that cannot run a write would
-        # hold something else.
-        self.all_can = all_can
+        # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
+        self.unsupported: Callable[[], Mapping[str, str]] = dict
         self.write_refusal: Callable[[], str] = str  # returns the error line to all writes; empty where they are taken
         self._clock = clock
         self._call: Any = None
@@ -194,12 +193,11 @@ class _StoreLog:
             return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
         if writes and not entry.logged:
             return f"ERR '{entry.name}' comes from a plug-in; it does not run on a store of level raft"
-        wanted = entry.wants(request) if entry.wants is not None else ""
-        if writes and entry.name not in _FIRST_WRITES:
-            wanted = wanted or "TYPES"
-        if wanted and not self._gateway.all_can(wanted):
-            return f"ERR '{entry.name}' runs on a store of level raft when all nodes of the cluster have this version"
-        return None
+        unsupported = self._gateway.unsupported()
+        if not unsupported:
+            return None
+        is_newer = writes and entry.name not in _FIRST_WRITES
+        return entry.unsupported_error(request, unsupported) or (unsupported.get("RAFT_COMMANDS") if is_newer else None)
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
         self._gateway.write(self._number, resp, requests, done, runs)

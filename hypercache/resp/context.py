@@ -78,6 +78,8 @@ class ServerContext:
         self.processed = 0  # how many commands were run, but for those that compiled engines have not told of
         self._pause_until_ms = 0
         self._write_refusal = ""
+        # The error reply for each feature that some member lacks (`Command.wants`); changed by `set_unsupported`.
+        self.unsupported: Mapping[str, str] = {}
         self.observed = Observed(self)
         self.aside = Aside(self)
         self.pause_until_ms = 0
@@ -105,8 +107,6 @@ class ServerContext:
         self.events = KeyspaceEvents(self.channels, keyspace)
         self.steps: Steps | None = None  # runs what may take long a little at a time; None where it runs at once
         self.packing = Packing()  # up to where Redis packs values
-        # Says whether every member of the cluster can do something, given by its name (`Command.wants`).
-        self.all_can: Callable[[str], bool] = lambda _: True
         self.value_max_bytes = VALUE_MAX_BYTES  # how long a value may become (``proto-max-bulk-len``)
         self.stores_by_number: Mapping[int, str] = {}  # the named stores that SELECT finds by a number
 
@@ -142,12 +142,18 @@ class ServerContext:
             self._write_refusal = write_refusal
             self.choose_engine()
 
+    def set_unsupported(self, unsupported: Mapping[str, str]) -> None:
+        """Refuse commands that need one of these features, in both engines."""
+        self.unsupported = unsupported
+        self.choose_engine()
+
     def choose_engine(self) -> None:
         """Have the compiled engines hand on every command where each must be seen, may have to wait, or may be refused."""
         # Whether commands may have to wait: for the end of a pause, or of what is aside.
         self.halts = bool(self._pause_until_ms) or self.aside.away
         if self.core is not None:
             self.core.paused = self.halts or bool(self._write_refusal) or self.observed.sees_all
+            self.core.lacks_features = bool(self.unsupported)
             self.core.slow_ns = self.observed.slow_ns
 
     def count_error(self, entry: Command, reply: bytes | None = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from copy import copy
 from enum import IntEnum
+from functools import wraps
 from types import ModuleType
 from typing import Any, Final, Literal
 
@@ -27,7 +28,8 @@ EVERYWHERE: Final[set[str]] = set()
 """The names of the commands whose declaration says that they are for all slots of a store (`Command.everywhere`)."""
 
 
-TOO_NEW: Final = "ERR '{name}' runs when all nodes of the cluster have this version"
+_TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
+"""The command groups whose writes need the feature ``TYPES``."""
 
 KeyFinder = Callable[[Sequence[bytes]], Sequence[int]]
 """Takes a request; returns the places of its keys."""
@@ -122,8 +124,8 @@ class Command(msgspec.Struct):
         shares: for a command that is for all slots of a store: what every node is asked of its own ones. None for any other.
         flushes: whether it empties a ``store`` or ``all``, on all nodes.
         cluster_wide: whether it is about what all nodes agree on, so that one may have another answer it.
-        wants: returns what every member of the cluster must be able to do before a request runs: the name of a
-            `hypercache.wire.Capability`, empty for nothing. What it leaves behind goes to them. None where nothing ever is.
+        wants: returns the feature (`hypercache.cluster.features.FEATURES`) that the cluster must support for a request to run,
+            empty for none. None if no request needs one. The default for writes to collections and streams is ``TYPES``.
         belongs: the categories that it is in besides those that its flags tell, where they are not its group's (`categories`).
         categories: all that it is in, of `hypercache.resp.metadata.categories`.
         channels: which of its arguments are channels, so that users need a right to them: the first (``publish``), all
@@ -228,6 +230,10 @@ class Command(msgspec.Struct):
         """Return how a request uses its keys, one after the other; the last is for all that follow."""
         return (self.access if self.find_access is None else self.find_access(request)).split(",")
 
+    def unsupported_error(self, request: Sequence[bytes], unsupported: Mapping[str, str]) -> str | None:
+        """Return the error reply if the request needs one of the ``unsupported`` features."""
+        return unsupported.get(self.wants(request)) if unsupported and self.wants is not None else None
+
     def needs_of(self, request: list[bytes]) -> Needs:
         """Return what it needs with these arguments."""
         if not self.options or len(request) == self.min_arguments:
@@ -266,12 +272,14 @@ def command(
     between_nodes: bool = False,
 ) -> Callable[[CommandFunction], Command]:
     """Declare the decorated function as a command; `Command` says what the arguments mean."""
+    if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
+        wants = _wants_types
 
     def declare(function: CommandFunction) -> Command:
         by_name = {sub.name.rpartition("|")[2].encode(): sub for sub in subcommands}
         return Command(
             name,
-            function if wants is None else _when_known(name, function, wants),
+            function if wants is None else _gated(function, wants),
             arity,
             frozenset(flags.split()),
             keys,
@@ -333,13 +341,18 @@ def help_command(of: str, lines: Iterable[str], *, flags: str = "loading stale",
     return command(f"{of}|help", 2, flags, summary, **more)(lambda session, args: answer)
 
 
-def _when_known(name: str, function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -> CommandFunction:
-    """Return what refuses to do what other members could not take."""
+def _wants_types(request: Sequence[bytes]) -> str:
+    return "TYPES"
 
+
+def _gated(function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -> CommandFunction:
+    """Wrap a command function so that it refuses requests that need a feature the cluster does not support."""
+
+    @wraps(function)
     def run(session: Session, args: list[bytes]) -> bytes | None:
-        wanted = wants(args)
-        if wanted and not session.server.all_can(wanted):
-            raise CommandError(TOO_NEW.format(name=name))
+        unsupported = session.server.unsupported
+        if unsupported and (line := unsupported.get(wants(args))):
+            raise CommandError(line)
         return function(session, args)
 
     return run

@@ -33,10 +33,18 @@ def own(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
     So whatever may be refused is refused before.
 
     Raises:
-        CommandError: the key holds something else.
+        CommandError: the key holds something else, or the cluster supports only strings.
     """
+    if session.server.unsupported:
+        _require_types(session)
     value: Any = session.store.own(key)
     return value if value is None or type(value) is kind else _current(session, key, value, kind)
+
+
+def _require_types(session: Session) -> None:
+    """Refuse the write of a plug-in command that does not declare `Command.wants`, if the cluster supports only strings."""
+    if line := session.server.unsupported.get("TYPES"):
+        raise CommandError(line)
 
 
 def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _Value | None:
@@ -51,6 +59,8 @@ def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _V
 def stored(session: Session, key: bytes, value: Any, family: str, event: str) -> None:
     """Put a new value in the place of whatever was there, for a command that stores a result; an empty one deletes the key."""
     if value:
+        if session.server.unsupported and type(value) is not bytes:
+            _require_types(session)
         session.store.put(key, value)
         notify(session, family, event, key)
     elif session.store.delete(key):
@@ -69,6 +79,8 @@ def changed(session: Session, key: bytes, value: Any, family: str, event: str, b
         by: a command that makes this value of the one before on any node, whatever the time and the luck there (`Store.replace`).
     """
     if value:
+        if session.server.unsupported and type(value) is not bytes:
+            _require_types(session)
         session.store.replace(key, value, by)
         if event:
             notify(session, family, event, key)

@@ -221,7 +221,7 @@ class NodeService(Role):
         server.stores = self.agreement.stores
         server.members = self.agreement.members
         server.libraries = self.agreement.libraries
-        server.all_can = self.agreement.all_can
+        self.agreement.features.changed = server.set_unsupported
         server.wall = lambda: time.time_ns() // 1000
         server.aside.clock = self._reactor
         server.scripting.seconds = self._reactor.seconds

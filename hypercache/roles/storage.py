@@ -24,11 +24,12 @@ from hypercache.roles.base import Basis
 from hypercache.roles.process.tuning import too_slow
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.stats import identity_figures, link_figures
-from hypercache.storage_tier.backends.registry import backend_named
+from hypercache.storage_tier.backend_check import holds_typed_values
+from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import Serving
 from hypercache.storage_tier.server.writes import Intake
 from hypercache.store import Keyspace
-from hypercache.wire import NodeType
+from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -110,9 +111,13 @@ class StorageService(Role):
 
     async def _open_backend(self) -> None:
         """Open the backend; a server that is not there yet is waited for."""
+        is_open = False
         while True:
             try:
-                await self.backend.open()
+                if not is_open:
+                    await self.backend.open()
+                    is_open = True
+                await self._check_backend()
             except BackendError as error:
                 if not error.retryable:
                     raise
@@ -127,6 +132,20 @@ class StorageService(Role):
             await self._look()
         except BackendError as error:
             self._tending.failed(error)
+
+    async def _check_backend(self) -> None:
+        """Have the cluster refuse values that a backend plug-in cannot hold."""
+        if any(self.backend.name == each.name for each in built_in_backends()):
+            return
+        if await holds_typed_values(self.backend, self.identity.node_id, time.time()):
+            return
+        _log.warn(
+            "storage backend {backend} did not return a test hash as hypercache.values.Encoded; the cluster refuses writes of "
+            "data types other than strings until the plug-in is upgraded",
+            backend=self.backend.name,
+        )
+        self.intake.strings_only = True
+        self.peering.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS)
 
     # Stop
 

@@ -427,6 +427,11 @@ _READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
 }
 
 
+def is_string(data: bytes) -> bool:
+    """Return whether a dump is that of a string."""
+    return data[:1] == b"\0"
+
+
 def has_deadlines(data: bytes) -> bool:
     """Say whether a dump is that of a hash some of whose fields expire."""
     return data[:1] in (b"\x18", b"\x19")

@@ -216,20 +216,16 @@ def test_a_pause_after_a_run_is_waited_for_as_ever() -> None:
 
 def test_while_a_member_has_an_older_version_no_write_runs_that_it_does_not_know() -> None:
     door = Door()
-    door.gateway.all_can = lambda name: False
+    door.gateway.unsupported = lambda: {"TYPES": "ERR no types", "RAFT_COMMANDS": "ERR no newer commands"}
     client, wire = door.client()
-    for command in ((b"hset", b"h", b"f", b"v"), (b"set", b"k", b"v")):
+    for command in ((b"hset", b"h", b"f", b"v"), (b"pfadd", b"p", b"v"), (b"set", b"k", b"v")):
         client.dataReceived(request(*command))
         door.turn()
-    refused, done = wire.value().split(b"\r\n")[:2]
-    assert refused.startswith(b"-ERR 'hset' runs on a store of level raft when all nodes")
-    assert done == b"+OK"
-    door.gateway.all_can = lambda name: name == "TYPES"
+    assert wire.value() == b"-ERR no types\r\n-ERR no newer commands\r\n+OK\r\n"
+    door.gateway.unsupported = lambda: {"FIELDS": "ERR no field TTLs"}
     client.dataReceived(request(b"hexpire", b"h", b"9", b"fields", b"1", b"f"))
     door.turn()
-    assert wire.value().endswith(
-        b"-ERR 'hexpire' runs on a store of level raft when all nodes of the cluster have this version\r\n"
-    )
+    assert wire.value().endswith(b"-ERR no field TTLs\r\n")
     client.dataReceived(request(b"hset", b"h", b"f", b"v"))
     door.turn()
     assert wire.value().endswith(b":1\r\n")

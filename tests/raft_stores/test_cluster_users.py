@@ -77,7 +77,7 @@ def test_of_two_changes_of_a_user_at_once_none_is_lost() -> None:
 
 def test_users_are_not_changed_while_a_member_would_not_mind_them() -> None:
     cluster = Cluster()
-    cluster.doors[0].server.all_can = lambda name: name != "USERS"
+    cluster.doors[0].server.set_unsupported({"USERS": "ERR no users"})
     assert cluster.run(0, "acl", "setuser", "u").startswith(b"-ERR")
     assert cluster.run(0, "acl", "deluser", "u").startswith(b"-ERR")
     assert not cluster.control.state.users

@@ -125,3 +125,11 @@ def test_what_the_backend_cannot_take_is_said(storage: StorageNode, fault: Excep
     assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND) == [status]
     assert storage.intake.records == 0
     assert storage.intake.put_off == 1
+
+
+def test_a_backend_that_holds_only_strings_is_sent_no_other_value(storage: StorageNode) -> None:
+    storage.intake.strings_only = True
+    answers = [tell(storage, Operation.SET_TYPED, b"h", b"\x04\x90"), tell(storage, Operation.SET, b"s", b"v")]
+    storage.intake.poke()
+    assert answers == [[Status.ERROR], [Status.SUCCESS]]
+    assert [key for _, key in storage.backend.records] == [b"s"]

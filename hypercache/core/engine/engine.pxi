@@ -722,6 +722,8 @@ cdef class Engine:
             else:
                 return False
             return True
+        if self.core.lacks_features and self.core.wants_feature[op]:
+            return False
         if op >= OPS_COUNT:
             if op == self.core.publish_op:
                 return publish(self, CHANNEL_KIND, request, a, out)

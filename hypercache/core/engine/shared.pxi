@@ -40,6 +40,7 @@ cdef class Core:
     Attributes:
         memory: what the tables take together.
         paused: whether the other engine must see every command: CLIENT PAUSE may hold some back, or somebody watches.
+        lacks_features: whether some member lacks a feature; Python then runs the commands that may need one.
         slow_ns: from how many nanoseconds on a command is slow.
         received, sent: how many bytes went over sockets that are served here.
         fan_out: tells the clients that listen to channels.
@@ -47,7 +48,7 @@ cdef class Core:
 
     cdef readonly object server, keyspace
     cdef readonly Memory memory
-    cdef public bint paused
+    cdef public bint paused, lacks_features
     # Whether Python has run a command since the door last looked.
     cdef bint has_called
     cdef public int64_t slow_ns
@@ -65,6 +66,8 @@ cdef class Core:
     cdef int known
     cdef int[KNOWN_MAX_COUNT] least, most
     cdef bint[KNOWN_MAX_COUNT] grows, writes, has_one_key, blocks, in_scripts
+    # Whether the command declares `Command.wants`.
+    cdef bint[KNOWN_MAX_COUNT] wants_feature
     # Of what has subcommands, which one is meant by which word; None for the others. Where the first key stands.
     cdef list parts
     # Which of `PART_NAMES` it is; 0 for none.
@@ -197,6 +200,7 @@ cdef class Core:
         self.keys_at[op][0], self.keys_at[op][1], self.keys_at[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
         self.least[op], self.most[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
+        self.wants_feature[op] = entry.wants is not None
         self.has_slot[op] = entry.only_key > 0
         self.blocks[op] = entry.blocks is not None
         # PFCOUNT is no write, and yet nothing for scripts that write nothing; a script that has published must not begin anew.

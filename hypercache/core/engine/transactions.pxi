@@ -127,6 +127,8 @@ cdef bint run_between(Engine engine, Request* request, Output* out) except -1:
         return True
     if not core.on_data[op] or core.functions[op] is None or not core.least[op] <= request.count <= core.most[op] or queue.size + size > QUEUE_MAX_BYTES:
         return False
+    if core.lacks_features and core.wants_feature[op]:
+        return False
     if core.grows[op] and not engine.has_room():
         return False
     queue.add(request, &engine.reader.arguments[request.first])

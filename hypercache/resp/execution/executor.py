@@ -163,6 +163,9 @@ class Executor:
         if "no_multi" in entry.flags or entry.answers_later or entry.name in _NOT_QUEUED:
             transaction.broken = True
             return self._refuse(entry, "ERR Command not allowed inside a transaction")
+        if unsupported := entry.unsupported_error(request, self._session.server.unsupported):
+            transaction.broken = True
+            return self._refuse(entry, unsupported)
         router = self._session.server.router
         elsewhere = router.elsewhere(self._session, entry, request) if router is not None and self._session.clustered else ""
         if elsewhere:

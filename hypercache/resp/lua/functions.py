@@ -70,9 +70,10 @@ def read_library(session: Session, code: bytes, others: Callable[[str], str]) ->
 
 
 _command = partial(command, group=_GROUP, since="7.0.0")
+_changes_libraries = partial(_command, belongs="scripting write", wants=lambda request: "FUNCTIONS")
 
 
-@_command("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.", belongs="scripting write")
+@_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.")
 @for_nodes
 def load(session: Session, args: list[bytes]) -> None:
     """Make a library: ``LOAD [REPLACE] code``."""
@@ -101,7 +102,7 @@ def load(session: Session, args: list[bytes]) -> None:
     session.later = start
 
 
-@_command("function|delete", 3, _FLAGS, "Deletes a library and its functions.", belongs="scripting write")
+@_changes_libraries("function|delete", 3, _FLAGS, "Deletes a library and its functions.")
 @for_nodes
 def delete(session: Session, args: list[bytes]) -> None:
     libraries = _libraries(session)
@@ -111,7 +112,7 @@ def delete(session: Session, args: list[bytes]) -> None:
     session.later = partial(libraries.change, drop=[name], of_all=session.clustered)
 
 
-@_command("function|flush", -2, _FLAGS, "Deletes all libraries and functions.", belongs="scripting write")
+@_changes_libraries("function|flush", -2, _FLAGS, "Deletes all libraries and functions.")
 @for_nodes
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Delete all libraries: ``FLUSH [ASYNC|SYNC]``."""
@@ -231,7 +232,7 @@ def dump(session: Session, args: list[bytes]) -> bytes:
     return bulk(dump_libraries([library.code for library in _libraries(session).all().values()], crc64))
 
 
-@_command("function|restore", -3, f"{_FLAGS} denyoom", "Restores libraries from a dump.", belongs="scripting write")
+@_changes_libraries("function|restore", -3, f"{_FLAGS} denyoom", "Restores libraries from a dump.")
 @for_nodes
 def restore(session: Session, args: list[bytes]) -> None:
     """Take the libraries of a dump: ``RESTORE dump [FLUSH|APPEND|REPLACE]``."""

@@ -92,6 +92,7 @@ class Peering:
         # Who hears of links.
         self._watchers: list[Any] = [self._replicator]
         self._role_capabilities = capabilities
+        self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
         self._endpoint_for = endpoint_for
         self.metrics = MessageMetrics(plugins.schema)
         self._router = Router(plugins.schema)
@@ -259,7 +260,7 @@ class Peering:
         )
 
     def _capabilities(self) -> int:
-        capabilities = CAPABILITIES
+        capabilities = Capability(int(CAPABILITIES) & ~self.withheld_capabilities)
         if not self._settings.security.signing:
             capabilities &= ~Capability.SIGNING
         if self._settings.compression.codec != "off":

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster.features import FeatureGate
 from hypercache.cluster.member_commands import NamedMembers
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.errors import StorageError
@@ -23,7 +24,6 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
 from hypercache.replication.resolvers import Arbiters
-from hypercache.wire import Capability
 
 if TYPE_CHECKING:
     import random
@@ -89,13 +89,11 @@ class Agreement:
         self.users = ClusterUsers(self.control, machine, reactor, self.control.last_users())
         machine.on_control = self._agreed
         kept.events = lambda: keyspace.events if self.control.leads else None
-        gateway = Gateway(self.control, kept, reactor, self.all_can)
+        self.features = FeatureGate(identity.node_id)
+        gateway = Gateway(self.control, kept, reactor)
+        gateway.unsupported = lambda: self.features.unsupported
         gateway.write_refusal = lambda: identity.write_refusal
         self._upkeep = RaftUpkeep(self.control, kept, reactor, time.time)
-
-    def all_can(self, name: str) -> bool:
-        """Say whether every member can do something, given by the name of its capability."""
-        return self.control.state.has_capability(Capability[name])
 
     def start(self) -> None:
         """Look after the stores and the users."""
@@ -109,6 +107,8 @@ class Agreement:
         self.control.stop()
 
     def _agreed(self, before: ControlState, behind: ControlState) -> None:
+        if before.members is not behind.members:
+            self.features.update(behind)
         # The stores first: who compares slots with another node when the ring changes leaves out those that are not there.
         self.stores.changed(before, behind)
         self.libraries.changed(before, behind)

@@ -12,7 +12,7 @@ from hypercache.changes.apply import DONE, NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
-from hypercache.errors import BackendError
+from hypercache.errors import BackendError, BackendRefusedError
 from hypercache.interfaces import IReplicator
 from hypercache.limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.net.outage_log import Outage
@@ -50,6 +50,7 @@ class Intake:
         self._backend = Singling(backend, node_id=node_id, wall=wall)
         self._batch = batch  # so many records are written at once, even if the read goes on
         self._skew_max_ms = skew_max_ms
+        self.strings_only = False  # the backend would return other values as strings
         self._gathered: list[tuple[StoredRecord, Answer]] = []
         self._gathered_bytes = 0
         self._under_way: set[Deferred[Any]] = set()
@@ -82,6 +83,8 @@ class Intake:
         operation = message.operation
         store = message.store or _DEFAULT_STORE
         if operation in SETS:
+            if self.strings_only and operation != Operation.SET:
+                return self._refuse(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
             deadline = deadline_of(message.ttl, stamp)
             return self._gather(StoredRecord(store, message.key, value_set(message), deadline, stamp))
         if operation == _DELETE:

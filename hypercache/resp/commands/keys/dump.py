@@ -12,7 +12,7 @@ from hypercache.resp.commands.keys.keys import look_up
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, bulk, nil
 from hypercache.resp.table import Needs, command
-from hypercache.values.rdb import dump, has_deadlines, is_sound, restore
+from hypercache.values.rdb import dump, has_deadlines, is_sound, is_string, restore
 
 if COMPILED:
     from hypercache.core._compiled import crc64 as crc64
@@ -20,6 +20,8 @@ else:
     from hypercache.values.crc64 import crc64 as crc64
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from hypercache.resp.session import Session
 
 
@@ -32,6 +34,11 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if value is None else bulk(dump(value, crc64))
 
 
+def _restore_wants(request: Sequence[bytes]) -> str:
+    payload = request[3]
+    return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
+
+
 @_command(
     "restore",
     -4,
@@ -40,7 +47,7 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
     belongs="keyspace dangerous",
     access="OW update",
     needs=Needs.KEY,
-    wants=lambda request: "FIELDS" if has_deadlines(request[3]) else "",
+    wants=_restore_wants,
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
     """Set a dumped value: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""

@@ -235,6 +235,6 @@ def test_each_event_is_told_as_redis_tells_it(commands: str, events: str) -> Non
 def test_what_another_member_would_not_know_is_refused(line: str) -> None:
     client = EngineClient()
     run(client, HASH)
-    client.server.all_can = lambda name: name != "FIELDS"
-    assert run(client, line) == f"-ERR '{line.split()[0]}' runs when all nodes of the cluster have this version"
+    client.server.set_unsupported({"FIELDS": "ERR no field TTLs"})
+    assert run(client, line) == "-ERR no field TTLs"
     assert run(client, "httl h fields 1 a") == "-1"

@@ -1,0 +1,133 @@
+"""Real clusters that contain an older release, or a storage backend written for one."""
+
+from __future__ import annotations
+
+import io
+import os
+import subprocess
+import tarfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from tests.released.nodes import Node, ReplyError, stop, until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+pytestmark = [pytest.mark.process, pytest.mark.trial]
+
+ROOT = Path(__file__).parents[2]
+FIRST_RELEASE = "7382932"
+
+# The first release served its admin port with Klein, which is no longer a dependency.
+KLEIN_STUB = """
+from twisted.web.resource import Resource
+from twisted.web.static import Data
+
+
+class Klein:
+    def route(self, *args, **kwargs):
+        return lambda function: function
+
+    def resource(self):
+        root = Resource()
+        root.putChild(b"health", Data(b"{}", "application/json"))
+        return root
+"""
+
+STRINGS_ONLY_BACKEND = """
+from msgspec.structs import replace
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
+import released_surface
+from hypercache.interfaces import IStorageBackendFactory
+
+
+class Backend(released_surface.MemoryBackend):
+    name = "strings-only"
+
+    def write(self, records):
+        return super().write([replace(each, value=each.value and bytes(bytearray(each.value))) for each in records])
+
+
+@implementer(IPlugin, IStorageBackendFactory)
+class Factory:
+    name = "strings-only"
+
+    def backend(self, settings, reactor):
+        return Backend()
+
+
+factory = Factory()
+"""
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[..., Node]]:
+    nodes: list[Node] = []
+
+    def start(name: str, **options: Any) -> Node:
+        node = Node(tmp_path / name, arguments=["--set", f"node.name={name}"], **options)
+        node.start()
+        nodes.append(node)
+        node.wait_ready()
+        return node
+
+    yield start
+    for node in nodes:
+        node.kill()
+
+
+def in_sync(node: Node, count: int) -> bool:
+    status = node.json("/status")
+    return status["plan"] is None and len(status["ring"]) == count and all(each["level"] for each in status["members"])
+
+
+def test_new_types_are_refused_until_the_last_node_is_upgraded(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = subprocess.run(["git", "archive", FIRST_RELEASE, "hypercache", "twisted"], cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip("the first release is not in this checkout")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(tmp_path / "release")
+    (tmp_path / "release" / "klein.py").write_text(KLEIN_STUB)
+    # twistd imports from the working directory first.
+    monkeypatch.chdir(tmp_path)
+    old = start("old", environment={"PYTHONPATH": str(tmp_path / "release")})
+    new = start("new", join=[old])
+    until(lambda: in_sync(new, 2))
+    with new.client() as client:
+        client("HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum")
+        for store in ("default", "safe"):
+            until(lambda store=store: client("SELECT", store))
+            for number in range(20):
+                # A key whose primary is the old node is refused there, as an unknown command.
+                assert isinstance(client.ask("HSET", f"h{number}", "f", "v"), ReplyError)
+                until(lambda number=number: client("SET", f"s{number}", "v"))
+    assert "data types other than strings are not supported by cluster member old" in new.log.read_text()
+
+    stop(old)
+    old.environment = {}
+    old.start()
+    old.wait_ready()
+    until(lambda: in_sync(new, 2))
+    with new.client() as client:
+        assert [until(lambda number=number: client("HSET", f"h{number}", "f", "v")) for number in range(20)] == [1] * 20
+
+
+def test_a_backend_plugin_that_drops_the_type_makes_the_cluster_refuse_hashes(start: Callable[..., Node], tmp_path: Path) -> None:
+    plugins = tmp_path / "site" / "hypercache" / "plugins"
+    plugins.mkdir(parents=True)
+    (plugins / "strings_only.py").write_text(STRINGS_ONLY_BACKEND)
+    path = os.pathsep.join((str(tmp_path / "site"), str(ROOT / "tests" / "released" / "plugin")))
+    cache = start("cache", settings=["persistence.mode=storage"])
+    start("tier", role="storage", join=[cache], settings=["storage.backend=strings-only"], environment={"PYTHONPATH": path})
+    until(lambda: len(cache.json("/status")["members"]) == 2)
+    with cache.client() as client:
+        until(lambda: client("SET", "s", "v"))
+        until(lambda: client("EXISTS", "h") == 0)
+        assert "upgrade the node or its storage backend plug-in" in str(client.ask("HSET", "h", "f", "v"))
