@@ -14,15 +14,23 @@ from hypercache.cli.admin_client import AdminPort, admin_options, names_of
 from hypercache.errors import ConfigurationError
 from hypercache.levels import RAFT
 
-_STATE_STYLES: Final = {"up": "green", "down": "red", "joining": "yellow", "leaving": "yellow", "rejoining": "yellow"}
+_STATE_STYLES: Final = {"up": "green", "down": "red", "unknown": "red"}
 _WIDEST: Final = 1000
+# 1 is for a node that does not answer, and 2 for a usage error.
+_EXIT_UNAVAILABLE: Final = 3
+_EXIT_DEGRADED: Final = 4
 
 
 @click.command()
 @admin_options
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of tables.")
-def status(as_json: bool, **port: Any) -> None:
-    """Show members, their states, who leads, and the ring, as a node knows them."""
+@click.option("--strict", is_flag=True, help="Exit with 4 if any member is down or unreachable.")
+def status(as_json: bool, strict: bool, **port: Any) -> None:
+    """Show members, their states, who leads, and the ring, as a node knows them.
+
+    A member that the node cannot reach is shown as unknown. Exits with 1 if the node does not answer, and with 3 if it has no
+    leader or cannot reach a majority of the voters.
+    """
     try:
         report = AdminPort(**port).status()
     except ConfigurationError as error:
@@ -31,6 +39,23 @@ def status(as_json: bool, **port: Any) -> None:
         click.echo(json.dumps(report, indent=2))
     else:
         show(report, Console())
+    if reason := _unavailable_reason(report):
+        click.echo(f"cluster unavailable: {reason}", err=True)
+        raise SystemExit(_EXIT_UNAVAILABLE)
+    missing = [names_of(report)[each["id"]] for each in report["members"] if each["state"] in ("down", "unknown")]
+    if strict and missing:
+        click.echo(f"cluster degraded: down or unreachable: {', '.join(missing)}", err=True)
+        raise SystemExit(_EXIT_DEGRADED)
+
+
+def _unavailable_reason(report: dict[str, Any]) -> str:
+    """Return why the node cannot confirm the state that it reports; empty if it can."""
+    # Older releases do not report the majority. Proxies and storage nodes do not track the leader.
+    if not report.get("majority", True):
+        return "this node cannot reach a majority of the voters"
+    if not report["leader"] and report["node"]["role"] not in ("proxy", "storage"):
+        return "this node knows no leader"
+    return ""
 
 
 def show(report: dict[str, Any], console: Console) -> None:
@@ -65,7 +90,7 @@ def _members(members: list[dict[str, Any]], names: dict[int, str]) -> Table:
         table.add_row(
             Text(member["name"] or "-"),
             str(member["id"]),
-            Text(member["state"], _STATE_STYLES.get(member["state"], "")),
+            Text(member["state"], _STATE_STYLES.get(member["state"], "yellow")),
             member["role"],
             Text(member["address"] or "-"),
             "-" if member["match"] is None else str(member["match"]),
@@ -89,7 +114,7 @@ def _ring(report: dict[str, Any], names: dict[int, str]) -> Table:
             str(now.get(node_id, 0)),
             str(behind.get(node_id, 0)),
             "-" if member["slots"] is None else str(member["slots"]),
-            "yes" if member["level"] else "no",
+            {True: "yes", False: "no", None: "unknown"}[member["level"]],
             progress.get(node_id, "-"),
         )
     return table

@@ -15,6 +15,7 @@ from hypercache.cluster.admission import Admission
 from hypercache.cluster.boot_barrier import Starts
 from hypercache.cluster.failure_detector import Detector
 from hypercache.cluster.handlers import leave_handler, plan_handler
+from hypercache.cluster.leader_log import LeaderLog
 from hypercache.cluster.plan_reports import nothing_gained
 from hypercache.cluster.raft_stats import group_status
 from hypercache.cluster.reconciler import Reconciler, holds_nothing, suspects_nobody
@@ -22,7 +23,8 @@ from hypercache.cluster.recovered_users import last_users
 from hypercache.cluster.state_push import StateTelling
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
-from hypercache.cluster_state.report import status_report
+from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.cluster_state.state import shown_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
 from hypercache.net.peers.handlers import ToldHandler
@@ -103,6 +105,7 @@ class ControlPlane:
         self._membership: Membership | None = None
         self._reconciler: Reconciler | None = None
         self._ended = False
+        self._leader_log = LeaderLog()
         self._resigning: Deferred[None] | None = None
         self._journals = journals  # what waits for the log, and what waits for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
@@ -218,7 +221,7 @@ class ControlPlane:
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
         reconciler.is_in_sync = lambda: self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
-        reconciler.suspects_changed = lambda suspects: self.suspects_changed(suspects)
+        reconciler.suspects_changed = self._suspects_changed
         consensus.changed = self._changed
         membership.agreement = self.admission
         consensus.start()
@@ -413,14 +416,41 @@ class ControlPlane:
         """Take note that a link to a member is gone."""
         if self.consensus is not None:
             self.consensus.hung_up(link.node_id)
+            self._log_leadership()
 
     def status(self) -> dict[str, Any]:
         """Return what `hypercache status` shows."""
-        name = self._membership.facts.name if self._membership is not None else ""
-        node_id, slots = self._identity.node_id, self.slots_held()
-        return status_report(self.state, group_status(node_id, name, self.state, self.consensus, self._reconciler, slots))
+        return status_report(self.state, self._group_status(self.slots_held()))
 
     # Inside
+
+    def _group_status(self, slots: Mapping[int, int]) -> GroupStatus:
+        name = self._membership.facts.name if self._membership is not None else ""
+        own, state = self._identity.node_id, self.state
+        suspects = self._reconciler.suspects if self._reconciler is not None else ()
+        unreachable = {each for each in state.members if each != own and (each in suspects or self._link_to(each) is None)}
+        return group_status(own, name, state, self.consensus, self._reconciler, slots, unreachable)
+
+    def _log_leadership(self) -> None:
+        if self.consensus is None or self.consensus.stopped:
+            return
+        status = self._group_status({})
+        voters = sorted({*status.voters, *status.outgoing}.intersection(status.unreachable))
+        leader = self._display_name(status.leader) if status.leader else ""
+        self._leader_log.update(leader, status.term, has_majority=status.has_majority, unreachable=self.state.shown(*voters))
+
+    def _display_name(self, node_id: int) -> str:
+        """Return a node's name and id. A node that has just joined knows the name only from the handshake."""
+        link = self._link_to(node_id)
+        if link is not None and link.greeting is not None:
+            return shown_node(node_id, link.greeting.name)
+        if node_id == self._identity.node_id and self._membership is not None:
+            return shown_node(node_id, self._membership.facts.name)
+        return self.state.shown(node_id)
+
+    def _suspects_changed(self, suspects: frozenset[int]) -> None:
+        self.suspects_changed(suspects)
+        self._log_leadership()
 
     def _own(self) -> FoundCluster:
         membership = self._membership
@@ -441,6 +471,7 @@ class ControlPlane:
         return FoundCluster(identity.cluster_id, founder, self._settings.replication.replicas, Placement.IN_ORDER)
 
     def _changed(self) -> None:
+        self._log_leadership()
         if self._resigning is not None and not self.leads and not self._resigning.called:
             self._resigning.callback(None)
         if self._reconciler is not None:

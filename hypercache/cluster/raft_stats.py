@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.cluster_state.report import GroupStatus
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from hypercache.cluster.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
@@ -34,6 +34,7 @@ def group_status(
     consensus: Consensus | None,
     reconciler: Reconciler | None,
     slots: Mapping[int, int],
+    unreachable: Collection[int],
 ) -> GroupStatus:
     """Return a node's part in the group, as of now."""
     if consensus is None or reconciler is None:
@@ -57,6 +58,7 @@ def group_status(
         disk_full=consensus.disk_full,
         progress=reconciler.plans.progress(),
         slots=slots,
+        unreachable=unreachable,
     )
 
 

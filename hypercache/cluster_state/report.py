@@ -9,7 +9,7 @@ import msgspec
 
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
-from hypercache.cluster_state.state import NodeKind
+from hypercache.cluster_state.state import MemberState, NodeKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -41,6 +41,13 @@ class GroupStatus(msgspec.Struct, frozen=True):
     disk_full: bool = False  # whether its disk takes nothing more
     progress: Mapping[int, PlanProgress] = {}  # how far each node is with the plan that is under way, as far as the node was told
     slots: Mapping[int, int] = {}  # how many slots each node holds by the active ring; empty where that is not known here
+    unreachable: Collection[int] = ()  # the members to which the node has no link, or that it suspects
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether the node reaches a majority of the voters, and of the outgoing voters during a membership change."""
+        groups = (self.voters, self.outgoing) if self.outgoing else (self.voters,)
+        return all(2 * sum(each not in self.unreachable for each in group) > len(group) for group in groups)
 
 
 def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
@@ -57,6 +64,7 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
             "disk_full": status.disk_full,
         },
         "leader": status.leader,
+        "majority": status.has_majority,
         "version": state.version,
         "ring_version": state.ring_version,
         "voters": list(status.voters),
@@ -97,11 +105,14 @@ def _plan(state: ControlState, plan: Plan, status: GroupStatus) -> dict[str, Any
 def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
     node_id = member.node_id
     own = node_id == status.node_id
+    # Only a majority can commit that a member is down, so the committed state of an unreachable member may be stale.
+    is_unknown = node_id in status.unreachable and member.state is not MemberState.DOWN
     return {
         "id": node_id,
         "name": member.name,
         "type": _KINDS.get(member.node_type, str(member.node_type)),
-        "state": str(member.state),
+        "state": "unknown" if is_unknown else str(member.state),
+        "committed_state": str(member.state),
         "reason": member.reason,
         "changed_ms": member.changed_ms,
         "role": _role(node_id, status),
@@ -110,7 +121,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "cluster_client_address": member.cluster_client_address,
         "boot": member.boot,
         "vnodes": member.vnodes,
-        "level": member.is_in_sync,
+        "level": None if is_unknown else member.is_in_sync,
         "slots": status.slots.get(node_id),
         "match": status.commit if own and status.leader == node_id else status.match.get(node_id),
         "suspected_by": sorted(status.suspects.get(node_id, ())),

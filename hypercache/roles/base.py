@@ -77,8 +77,10 @@ class Basis:
             **parts,
         )
 
-    def status(self, follower: Follower) -> dict[str, Any] | None:
+    def status(self, follower: Follower, peering: Peering) -> dict[str, Any] | None:
         """Return the cluster as a role outside the Raft group knows it, as data for JSON; None while it knows none."""
         state = follower.state
-        own = GroupStatus(node_id=self.identity.node_id, name=self.name, role=self._role)
+        # It has links to cache nodes only.
+        unreachable = {each.node_id for each in state.members.values() if each.may_vote and peering.link_to(each.node_id) is None}
+        own = GroupStatus(self.identity.node_id, self.name, self._role, voters=state.voters, unreachable=unreachable)
         return status_report(state, own) if state.version else None

@@ -90,7 +90,9 @@ class ProxyService(Role):
         self.proxying.serve(server, self.peering)
 
         # The port for operators.
-        self.admin = AdminResource(Exposition(self.peering.metrics, self._figures), partial(basis.status, self.follower))
+        self.admin = AdminResource(
+            Exposition(self.peering.metrics, self._figures), partial(basis.status, self.follower, self.peering)
+        )
         self.admin.hindrance = self.proxying.hindrance
 
         self._ticking = Duty(self._tick, reactor)

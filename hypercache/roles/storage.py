@@ -82,7 +82,9 @@ class StorageService(Role):
         )
 
         # The port for operators.
-        self.admin = AdminResource(Exposition(self.peering.metrics, self._figures), partial(basis.status, self.following))
+        self.admin = AdminResource(
+            Exposition(self.peering.metrics, self._figures), partial(basis.status, self.following, self.peering)
+        )
         self.admin.hindrance = self._hindrance
 
         self._health: dict[str, Any] = {}

@@ -154,6 +154,38 @@ def test_a_cluster_without_a_leader_and_a_full_disk_are_named(port: Port) -> Non
     assert "its disk is full" in output
 
 
+def three_nodes(*, leader: int, unreachable: set[int], role: str = "follower") -> dict[str, Any]:
+    plane = founded(3)
+    for node_id in (1, 2, 3):
+        plane.apply(SetMemberState(node_id, MemberState.UP))
+    return status_report(plane.state, GroupStatus(1, "n1", role, leader, voters=(1, 2, 3), unreachable=unreachable))
+
+
+def test_unreachable_members_are_unknown_and_a_lost_majority_is_an_error(port: Port) -> None:
+    port.tell(three_nodes(leader=0, unreachable={2, 3}))
+    result = run("--admin", port.address)
+    states = [line.split()[:3] for line in result.output.splitlines()]
+    assert [each for each in states if each[1] in "123"] == [["n1", "1", "up"], ["n2", "2", "unknown"], ["n3", "3", "unknown"]]
+    assert "cannot reach a majority" in result.stderr
+    assert result.exit_code == run("--admin", port.address, "--json").exit_code == 3
+
+
+@pytest.mark.parametrize(
+    ("view", "codes"),
+    [
+        ({"leader": 1, "unreachable": set()}, (0, 0)),
+        ({"leader": 1, "unreachable": {3}}, (0, 4)),
+        ({"leader": 1, "unreachable": {2, 3}}, (3, 3)),
+        ({"leader": 0, "unreachable": set()}, (3, 3)),
+        ({"leader": 0, "unreachable": set(), "role": "proxy"}, (0, 0)),
+        ({"leader": 0, "unreachable": {2, 3}, "role": "proxy"}, (3, 3)),
+    ],
+)
+def test_exit_status_without_and_with_strict(port: Port, view: dict[str, Any], codes: tuple[int, int]) -> None:
+    port.tell(three_nodes(**view))
+    assert (run("--admin", port.address).exit_code, run("--admin", port.address, "--strict").exit_code) == codes
+
+
 def test_a_node_that_knows_no_cluster_says_so(port: Port) -> None:
     port.tell({"error": "this node belongs to no cluster yet"}, 503)
     result = run("--admin", port.address)

@@ -55,3 +55,31 @@ def test_an_address_that_can_never_be_linked_is_told(net: Network) -> None:
     assert len(first) == 1
     assert first[0].startswith("cannot link to 10.0.0.9:7379: ")
     assert any("10.0.0.9:7379: it belongs to no cluster yet" in formatEvent(event) for event in events)
+
+
+@pytest.mark.parametrize("survivor", [0, 1], ids=["leader", "follower"])
+def test_leader_changes_and_a_lost_majority_are_logged_once_and_shown(net: Network, log_lines: list[str], survivor: int) -> None:
+    one = net.node(1, agrees=True)
+    nodes = [one, *(net.node(number, agrees=True, join=(one,)) for number in (2, 3))]
+    net.until(lambda: all(len(node.agreed.voters) == 3 for node in nodes))
+    assert [line.split(" (")[0] for line in log_lines if line.startswith("leader ")] == ["leader changed: n1"] * 3
+    alone = nodes[survivor]
+    others = [node for node in nodes if node is not alone]
+
+    log_lines.clear()
+    for node in others:
+        net.cut(alone, node)
+    net.run(15)
+    (lost,) = (line for line in log_lines if line.startswith("majority lost"))
+    assert all(f"n{node.number} (" in lost for node in others)
+    assert any(line.startswith("leader lost: n1") for line in log_lines)
+    status = alone.control.status()
+    assert not status["majority"]
+    assert sorted((each["state"], each["committed_state"]) for each in status["members"]) == [("unknown", "up")] * 2 + [
+        ("up", "up")
+    ]
+
+    log_lines.clear()
+    net.heal()
+    net.until(lambda: "majority restored" in log_lines, 30)
+    assert any(line.startswith("leader changed") for line in log_lines)

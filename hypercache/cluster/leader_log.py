@@ -1,0 +1,45 @@
+"""Log lines for leader changes and for the loss of the Raft majority."""
+
+from __future__ import annotations
+
+from twisted.logger import Logger
+
+_log = Logger()
+
+
+class LeaderLog:
+    """Logs each change in one node's view of the leader and of the majority, once."""
+
+    def __init__(self) -> None:
+        self._leadership: tuple[str, int] | None = None  # the leader's display name and term
+        self._had_leader = False
+        self._majority_lost = False
+
+    def update(self, leader: str, term: int, *, has_majority: bool, unreachable: str) -> None:
+        """Apply the current view.
+
+        Args:
+            leader: the leader's display name; empty if none is known.
+            term: this node's Raft term.
+            has_majority: whether this node reaches a majority of the voters.
+            unreachable: the display names of the voters that it does not reach.
+        """
+        before, self._leadership = self._leadership, (leader, term) if leader else None
+        if leader:
+            self._had_leader = True
+            if self._majority_lost:
+                self._majority_lost = False
+                _log.info("majority restored")
+            if before is None or before[1] != term:
+                _log.info("leader changed: {leader} leads in term {term}", leader=leader, term=term)
+            return
+        if before is not None:
+            _log.info("leader lost: {leader} led in term {term}", leader=before[0], term=before[1])
+        # A node that is starting has not connected to the voters yet.
+        if self._had_leader and not has_majority and not self._majority_lost:
+            self._majority_lost = True
+            _log.error(
+                "majority lost: voters {unreachable} are unreachable; quorum and raft stores and membership changes are "
+                "unavailable on this node",
+                unreachable=unreachable,
+            )
