@@ -56,7 +56,7 @@ def validate(file: str, role: str) -> None:
     # All that a node consists of: other commands need not wait for it.
     from twisted.internet import reactor
 
-    from hypercache.roles.settings.validation import faults_of
+    from hypercache.roles.settings.validation import faults_of, warnings_of
 
     reading = read_settings(file, environment=os.environ)
     faults = faults_of(reading, role, reactor)
@@ -64,6 +64,8 @@ def validate(file: str, role: str) -> None:
         click.echo(line, err=True)
     if faults:
         raise SystemExit(1)
+    for line in warnings_of(reading, role):
+        click.echo(f"warning: {line}", err=True)
     click.echo(f"{file}: OK")
 
 

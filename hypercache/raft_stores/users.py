@@ -37,6 +37,7 @@ class ClusterUsers:
         self._known = known
         self._users: Users | None = None
         self._file: Mapping[str, bytes] = {}
+        self._file_requires_login = False
         self._stopped = False
 
     def serve(self, users: Users) -> None:
@@ -46,6 +47,7 @@ class ClusterUsers:
         users.settled = False
         users.take(self._known or {})
         self._file = users.missing()
+        self._file_requires_login = users.file is not None and users.file.requires_login()
         self._tell(users.agreed)
 
     def start(self) -> None:
@@ -62,6 +64,11 @@ class ClusterUsers:
         self._tell(self._machine.control.state.users)
         if self._users is not None:
             self._users.settled = True
+            if self._file_requires_login and self._users.is_open:
+                _log.warn(
+                    "clients need no password: the cluster's default user overrides the one in resp.users_file; "
+                    "run ACL LOAD to apply the file"
+                )
         if self._file:
             self._add()
 

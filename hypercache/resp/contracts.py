@@ -184,6 +184,9 @@ class UsersFile(Protocol):
     def read(self, catalogue: Catalogue) -> Mapping[str, User]:
         """Return the users by name. Raises ConfigurationError."""
 
+    def requires_login(self) -> bool:
+        """Return whether the file turns the default user off or gives it a password. Raises ConfigurationError."""
+
     def write(self, lines: Iterable[bytes]) -> None:
         """Have it hold these lines. Raises ConfigurationError."""
 

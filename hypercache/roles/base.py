@@ -18,12 +18,12 @@ from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import load_plugins
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.process.fd_limits import share_descriptors
-from hypercache.roles.settings.exposure import check_exposure
+from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import Peering
 from hypercache.roles.wiring.ports import Ports
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
     from hypercache.cluster.observer import Follower
     from hypercache.config import Settings
@@ -42,9 +42,9 @@ def default_name(role: str, node_id: int) -> str:
 class Basis:
     """The ports, plug-ins, identity, name and tracer of a process. Raises ConfigurationError for unusable settings."""
 
-    def __init__(self, role: str, settings: Settings, sections: Iterable[str], reactor: Any) -> None:
+    def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: Any) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
-        check_exposure(settings)
+        enforce_exposure(settings, sections, uses_users_file=role == "node")
         # `settings`: how it is set up, as far as the process may have so many files open.
         self.settings = settings = share_descriptors(settings)
         # `reactor`: runs it; sockets of clients cost less there.

@@ -24,7 +24,7 @@ from hypercache.net.peers.factory import PeerFactory
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import speaks_ours
 from hypercache.net.tls.port import port_tls
-from hypercache.roles.settings.exposure import check_exposure
+from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import link_settings
 from hypercache.wire import Capability, Message, NodeType
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
@@ -99,7 +99,7 @@ def listen(
 
 
 async def _listen(address: str, linking: _Linking) -> Listening:
-    check_exposure(linking.settings, ["cluster"])
+    enforce_exposure(linking.settings, ["cluster"])
     endpoint = make_endpoint(address, "address", linking.reactor)
     if endpoint is None:
         raise ConfigurationError(f"address: {address!r} is no place to listen at")

@@ -29,6 +29,7 @@ from hypercache.roles.base import Basis
 from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.process.tuning import log_of_scripts, report_failure
 from hypercache.roles.role import Role
+from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
 from hypercache.roles.wiring.consensus import Agreement
 from hypercache.roles.wiring.persistence import LocalPersistence
@@ -230,6 +231,9 @@ class NodeService(Role):
         if self.settings.resp.users_file:
             server.users.file = UsersFile(self.settings.resp.users_file)
         self.agreement.users.serve(server.users)
+        if server.users.file is not None and server.users.is_open and server.users.file.requires_login():
+            # The cluster's default user overrides the file, which therefore protects no port.
+            enforce_exposure(self.settings, ("resp", CLUSTER_CLIENTS))
         return server
 
     # Start

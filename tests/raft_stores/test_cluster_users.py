@@ -102,6 +102,9 @@ def test_a_restart_goes_by_the_last_users_until_it_is_level() -> None:
 class File:
     """A file of users."""
 
+    def requires_login(self) -> bool:
+        return False
+
     def read(self, catalogue: Any) -> dict[str, User]:
         return {"new": changed(User(), [b"on"], catalogue), "known": changed(User(), [b"on"], catalogue)}
 

@@ -25,8 +25,11 @@ class UsersFile:
     def __init__(self, path: str) -> None:
         self._path = path
 
-    def read(self, catalogue: Catalogue) -> dict[str, User]:
-        """Return the users by name. Raises a ConfigurationError that lists all faults of the file, and what to do."""
+    def read(self, catalogue: Catalogue | None) -> dict[str, User]:
+        """Return the users by name; without a catalogue, command names are not checked.
+
+        Raises a ConfigurationError that lists all faults of the file, and what to do.
+        """
         users: dict[str, User] = {}
         faults = []
         for number, line in enumerate(read_text(self._path, "the file of users").splitlines(), 1):
@@ -49,6 +52,11 @@ class UsersFile:
             raise ConfigurationError("; ".join(faults))
         return users
 
+    def requires_login(self) -> bool:
+        """Return whether the file turns the default user off or gives it a password. Raises as `read` does."""
+        default = self.read(None).get("default")
+        return default is not None and not (default.enabled and default.nopass)
+
     def write(self, lines: Iterable[bytes]) -> None:
         """Have the file hold these lines, and no others. Raises ConfigurationError where it cannot be written."""
         path = Path(self._path).resolve()
@@ -58,9 +66,9 @@ class UsersFile:
             raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from None
 
 
-def _explained(refusal: str, catalogue: Catalogue) -> str:
+def _explained(refusal: str, catalogue: Catalogue | None) -> str:
     """Return what is wrong with a rule, and what may be meant; a password is not shown."""
     rule, _, reason = refusal.removeprefix("ERR ").removeprefix("Error in ACL SETUSER modifier '").rpartition("': ")
     if not rule or rule[0] in "<>#!":
         return reason
-    return f"'{rule}': {reason}{did_you_mean(rule[1:], catalogue.names) if rule[0] in '+-' else ''}"
+    return f"'{rule}': {reason}{did_you_mean(rule[1:], catalogue.names) if catalogue and rule[0] in '+-' else ''}"

@@ -63,18 +63,24 @@ def faults_of(reading: Reading, role: str, reactor: Any) -> list[str]:
     return [*reading.faults, *map(reading.placed, dict.fromkeys(later))]
 
 
+def warnings_of(reading: Reading, role: str) -> list[str]:
+    """Return the warnings that a role logs at start-up with settings that have no faults."""
+    sections = (*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" else []))
+    return [reading.placed(each) for each in check_exposure(reading.settings, sections, uses_users_file=role == "node")]
+
+
 def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> Iterator[Callable[[], object]]:
     """Yield what may raise a ConfigurationError."""
     for section in PORTS[role]:
         yield partial(make_endpoint, getattr(settings, section).listen, f"{section}.listen", reactor)
-        yield partial(check_exposure, settings, [section])
+        yield partial(check_exposure, settings, [section], uses_users_file=role == "node")
         yield partial(_check_tls, settings, section)
     if role != "storage":
         yield partial(stores_by_number, settings.resp)
     if role == "node" and settings.resp_cluster.listen.strip():
         # Else it is where ``resp`` is.
         yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)
-        yield partial(check_exposure, settings, [CLUSTER_CLIENTS])
+        yield partial(check_exposure, settings, [CLUSTER_CLIENTS], uses_users_file=True)
     sections = [*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" and settings.resp_cluster.listen.strip() else [])]
     for section, other in combinations(sections, 2):
         yield partial(_check_places, settings, section, other)
