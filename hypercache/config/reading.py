@@ -210,8 +210,10 @@ class _Draft:
             return
         try:
             path = typed(f"{name}_file", str, in_file.value)
-            secret = read_text(path, f"{name}_file").removesuffix("\n")
-            if not secret or "\n" in secret:
+            lines = [line for line in read_text(path, f"{name}_file").split("\n") if line]
+            # Spaces are part of a secret, but a further line of spaces is blank.
+            secret, *others = [line for line in lines if line.strip()] or lines or [""]
+            if not secret or others:
                 refuse(f"{name}_file", path, "must hold the secret alone, in one line")
         except ConfigurationError as error:
             self._complain(in_file.place, str(error), name)

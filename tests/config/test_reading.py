@@ -233,3 +233,12 @@ def test_a_file_without_one_secret_is_refused(tmp_path: Path, content: bytes) ->
     assert str(path) in said
     assert "two" not in said
     assert "cannot be read: No such file" in refusal("", f"resp.password_file={tmp_path / 'other'}")
+
+
+@pytest.mark.parametrize("content", [b" a b \n\n", b" a b \r\n\r\n", b"\n a b \n \t\n"])
+def test_blank_lines_around_a_secret_are_ignored(tmp_path: Path, content: bytes) -> None:
+    path = tmp_path / "secret"
+    path.write_bytes(content)
+    settings = load_settings("", [f"resp.password_file={path}", f"storage.url_file={path}"])
+    assert settings.resp.password == " a b "
+    assert settings.storage.url.strip() == "a b"
