@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
+from hypercache.roles.ownership import DataDirectoryOwner
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.signals import take_signals
 from hypercache.roles.process.systemd import ServiceManager
@@ -60,11 +61,21 @@ class Launch(Service):
         self._patience: Any = None
         self._role: Role | None = None
         self._fault: Failure | None = None
+        self._owner: DataDirectoryOwner | None = None
+        if twistd.get("uid") and os.geteuid() == 0:
+            gid = twistd.get("gid")
+            self._owner = DataDirectoryOwner(Path(settings.node.data_dir), twistd["uid"], -1 if gid is None else gid)
         if self._forks:
             with suppress(OSError):
                 self._terminal = os.dup(2)
         else:
-            self._role = make(self._settings)
+            self._role = self._make_role()
+
+    def _make_role(self) -> Role:
+        role = self._make(self._settings)
+        if self._owner is not None:
+            self._owner.transfer()
+        return role
 
     def privilegedStartService(self) -> None:
         """Make the role of a daemon."""
@@ -72,7 +83,7 @@ class Launch(Service):
             try:
                 # twistd may have gone elsewhere; what the settings name is where it was started.
                 with chdir(self._directory):
-                    self._role = self._make(self._settings)
+                    self._role = self._make_role()
             except Exception:  # noqa: BLE001 - whatever it is, it is told below
                 self._fault = Failure()
 
