@@ -1,4 +1,4 @@
-"""What a data directory holds, at a look, before any of it is opened: whose it is, and whether stores are in it."""
+"""What a data directory holds, at a look, before any of it is opened: whose it is."""
 
 from __future__ import annotations
 
@@ -37,11 +37,6 @@ def owner_of(data_dir: Path) -> tuple[int, int] | None:
                 if isinstance(head, LogSegment):
                     return head.node_id, head.cluster_id
     return next(((found.node_id, 0) for found in _stored(data_dir) if isinstance(found, StoreFile)), None)
-
-
-def holds_stores(data_dir: Path) -> bool:
-    """Whether a node has kept anything of its own stores there. Raises OSError where it cannot be read."""
-    return any(isinstance(found, list) for found in _stored(data_dir))
 
 
 def _stored(data_dir: Path) -> Iterator[object]:

@@ -7,41 +7,74 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 
+from hypercache.changes.dispatcher import Changes
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.raft.log import open_raft_storage
 from hypercache.roles.wiring.consensus import Agreement
-from hypercache.roles.wiring.persistence import require_mode
+from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.store import Keyspace, built_in_policies
 from tests.persistence.raft_disk import entry, ready
-from tests.persistence.stores.nodes import StoreNode
+from tests.persistence.stores.nodes import Jobs, StoreNode
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
+
+    from twisted.internet.defer import Deferred
+
+    from hypercache.store import Store
 
 
 @pytest.mark.parametrize("kept", ["log", "snapshot"])
 @pytest.mark.parametrize("mode", ["none", "storage"])
-def test_a_mode_that_would_pass_over_what_was_kept_is_refused_with_the_way_out(tmp_path: Path, kept: str, mode: str) -> None:
-    require_mode(mode, tmp_path)
-    node = StoreNode(DirectoryDisk(tmp_path / "stores"), f"mode={kept}", "segment=4096")
-    # Nothing was kept yet.
-    require_mode(mode, tmp_path)
-    node.store.put(b"key", b"value")
-    node.settle()
-    node.stop()
-    with pytest.raises(
-        ConfigurationError, match=rf"{tmp_path}/stores .*persistence.mode = {mode} .*persistence.mode=log.*move that"
-    ):
-        require_mode(mode, tmp_path)
-    require_mode("log", tmp_path)
-    require_mode("snapshot", tmp_path)
-    shutil.move(tmp_path / "stores", tmp_path / "away")
-    require_mode(mode, tmp_path)
+def test_saved_keys_are_set_aside_when_persistence_is_turned_off_and_never_return(
+    tmp_path: Path, log_lines: list[str], kept: str, mode: str
+) -> None:
+    def start(mode: str) -> tuple[Store, Callable[[], None]]:
+        rng, clock = random.Random(1), Clock()
+        identity = Identity(tmp_path, rng)
+        keyspace = Keyspace(origin=identity.node_id, rng=rng)
+        keyspace.advance(1_700_000_000_000)
+        jobs = Jobs()
+        persistence = LocalPersistence(
+            load_settings(overrides=[f"persistence.mode={mode}", "persistence.segment=4096"]).persistence,
+            identity,
+            keyspace,
+            Changes(keyspace),
+            data_dir=tmp_path,
+            reactor=clock,
+            failed=pytest.fail,
+            stop=lambda: None,
+            make_journals=lambda _: (jobs, jobs),
+        )
+
+        def finish(done: Deferred[None]) -> None:
+            while not done.called:
+                clock.advance(0.01)
+                jobs.work()
+
+        def stop() -> None:
+            finish(persistence.stop())
+            identity.close()
+
+        finish(persistence.start())
+        return keyspace.by_index(0), stop
+
+    store, stop = start(kept)
+    store.put(b"key", b"value")
+    stop()
+    for each in (kept, mode, kept):
+        store, stop = start(each)
+        assert store.peek(b"key") == (None if (tmp_path / "stores.unused-3").exists() else b"value")
+        stop()
+    assert list((tmp_path / "stores.unused-3").glob("*.hc"))
+    assert len([line for line in log_lines if f"moved to {tmp_path}/stores.unused-3" in line]) == 1
 
 
 def test_what_was_taken_away_on_purpose_is_not_missed_later(tmp_path: Path) -> None:

@@ -33,7 +33,6 @@ from hypercache.resp import built_in_commands
 from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.roles.settings.exposure import check_exposure
 from hypercache.roles.wiring.client_port import stores_by_number
-from hypercache.roles.wiring.persistence import require_mode
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.storage_tier.backends.registry import backend_named
 from hypercache.store import built_in_policies, policy_named
@@ -98,7 +97,6 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
         policies = {**built_in_policies(), **plugins.policies}
         yield partial(policy_named, settings.memory.policy, policies, "memory.policy")
         yield partial(save_points, settings.persistence.snapshot_after)
-        yield partial(require_mode, settings.persistence.mode, Path(settings.node.data_dir))
         yield partial(raft_options, settings)
         if settings.resp.users_file:
             yield partial(_check_users, settings.resp.users_file, plugins)

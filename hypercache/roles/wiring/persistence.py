@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import ORIGIN_BITS
-from hypercache.errors import ConfigurationError, StorageError
+from hypercache.errors import StorageError
 from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
 from hypercache.net.reactor.periodic import Duty
-from hypercache.persistence.directory_probe import STORES_DIRECTORY, holds_stores
+from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
 from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
 from hypercache.persistence.manifest import Manifest
@@ -46,21 +46,6 @@ _Result = TypeVar("_Result")
 
 def _journals(reactor: Any) -> tuple[JournalThread | KernelJournal, JournalThread]:
     return make_journal(reactor), JournalThread(reactor, "stores")
-
-
-def require_mode(mode: str, data_dir: Path) -> None:
-    """Raise ConfigurationError if the node has kept stores that this mode does not read: they would come back outdated."""
-    if mode in _KEPT:
-        return
-    try:
-        if not holds_stores(data_dir):
-            return
-    except OSError as error:
-        raise ConfigurationError(f"{data_dir / STORES_DIRECTORY} cannot be read: {error.strerror}") from None
-    raise ConfigurationError(
-        f"{data_dir / STORES_DIRECTORY} holds the keys that this node has kept, and with persistence.mode = {mode} it would start "
-        "without them: give --set persistence.mode=log (or snapshot), or move that directory away"
-    )
 
 
 class LocalPersistence:
@@ -130,8 +115,7 @@ class LocalPersistence:
         with ConfigurationError if it is another node's.
         """
         if self.mode not in _KEPT:
-            # There is nothing (`require_mode`); what was there was taken away on purpose.
-            return maybeDeferred(_as_storage_error, self._manifest.forget)
+            return maybeDeferred(_as_storage_error, self._set_files_aside)
         loaded: Deferred[None] = Deferred()
         self._load_began = self._load_told = self._timer()
         self._keyspace.begin_filling(RefusingLog(LOADING))
@@ -145,6 +129,24 @@ class LocalPersistence:
 
         maybeDeferred(_as_storage_error, begin).addErrback(loaded.errback)
         return loaded
+
+    def _set_files_aside(self) -> None:
+        """Rename the files of an earlier run with persistence, so that their stale keys never return if it is turned on again."""
+        # The manifest goes first: after a crash in between, it would name files that are missing.
+        self._manifest.forget()
+        directory = self._directory
+        if not directory.is_dir() or not self._make_disk(directory).names():
+            return
+        aside = directory.with_name(f"{directory.name}.unused-{self._identity.boot}")
+        directory.rename(aside)
+        self._make_disk(directory.parent).sync()
+        _log.warn(
+            "persistence.mode is {mode}, so the keys saved in {directory} are not loaded; the files were moved to {aside}. Delete "
+            "them, or, to restore them, stop the node, move them back and set persistence.mode to log or snapshot",
+            mode=self.mode,
+            directory=directory,
+            aside=aside,
+        )
 
     def _load(self, disk: Disk, loaded: Deferred[None]) -> None:
         """Read on for a while."""
