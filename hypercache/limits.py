@@ -62,6 +62,8 @@ CLIENT_RETRY_FIRST_SECONDS: Final = 0.01
 CLIENT_RETRY_MAX_SECONDS: Final = 0.25
 # From the port for clients to that for clients of Redis Cluster, where the settings do not say.
 CLUSTER_CLIENTS_PORT_STEP: Final = 3000
+# How long a node waits for another one to release such a default port; then it fails to start.
+PORT_RELEASE_SECONDS: Final = 10.0
 READ_CHUNK_BYTES: Final = 32 * KIB
 # Clients beyond the bound that have not taken the word of that.
 REFUSED_CLIENTS_MAX_COUNT: Final = 16

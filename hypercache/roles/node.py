@@ -247,7 +247,7 @@ class NodeService(Role):
             self.loading.attach()
         # Clients hear that the stores are being read; peers do not hear of this node before they are whole.
         await self.ports.listen("resp", self.clients)
-        await self.ports.listen_for_cluster_clients(ClusterDoor(self.clients))
+        await self.ports.listen_for_cluster_clients(ClusterDoor(self.clients), self.peering.withdraw_cluster_client_address)
         self.admin.waits_for = "its stores"
         await self.persistence.start()
         # The cluster port before the group: what it is reached at is what the node tells others about itself.

@@ -195,6 +195,11 @@ class Peering:
         self._heartbeats.start()
         self._replication.start()
 
+    def withdraw_cluster_client_address(self) -> None:
+        """Have the cluster direct Redis Cluster clients to this node's main client port."""
+        if self.membership is not None:
+            self.membership.facts = replace(self.membership.facts, cluster_client_address="")
+
     def links(self) -> list[PeerLink]:
         """Return the links to the members that can be reached."""
         return self.membership.links() if self.membership is not None else []

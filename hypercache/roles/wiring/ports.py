@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.error import CannotListenError
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CLUSTER_CLIENTS_PORT_STEP
 from hypercache.net.addresses import advertised_address, format_address, names_port
 from hypercache.net.endpoints import endpoint_string, make_endpoint, port_asked
+from hypercache.net.optional_port import offer_port, request_port
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import port_tls
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.defer import Deferred
 
@@ -52,8 +57,9 @@ class Ports:
             if section != "cluster"
         }
         self._open: dict[str, Any] = {}
+        self._offer: Any = None  # listens for requests to release the default port for Redis Cluster clients
 
-    async def listen(self, section: str, factory: Any) -> None:
+    async def listen(self, section: str, factory: Any, *, is_optional: bool = False) -> None:
         """Open a port, unless it is off. Raises ConfigurationError where it cannot be opened."""
         endpoint = self._endpoints[section]
         if endpoint is None:
@@ -65,13 +71,23 @@ class Ports:
         elif section in self._tls:
             factory = PlainPort(factory, _secured_as(section), self._reactor)
         try:
-            self._open[section] = await endpoint.listen(factory)
+            self._open[section] = await self._bind(endpoint, factory, is_optional=is_optional)
         except Exception as error:
             raise ConfigurationError(f"{section}.listen: cannot listen on {self._listens[section]}: {error}") from error
 
-    async def listen_for_cluster_clients(self, factory: Any) -> None:
+    async def _bind(self, endpoint: Any, factory: Any, *, is_optional: bool) -> Any:
+        try:
+            return await endpoint.listen(factory)
+        except CannotListenError as error:
+            if is_optional or not isinstance(error.port, int) or getattr(error.socketError, "errno", 0) != errno.EADDRINUSE:
+                raise
+            await request_port(self._reactor, error.interface, error.port)
+        return await endpoint.listen(factory)
+
+    async def listen_for_cluster_clients(self, factory: Any, released: Callable[[], None] | None = None) -> None:
         """Open the port for clients of Redis Cluster, once the one for all clients is open. By default it is beside that one.
 
+        If ``released`` is given, the default port is closed when another node is configured to use it, and ``released`` is called.
         Raises ConfigurationError if the port that the settings name cannot be opened.
         """
         if CLUSTER_CLIENTS in self._endpoints:
@@ -80,7 +96,11 @@ class Ports:
             try:
                 self._listens[CLUSTER_CLIENTS] = beside = self._beside_resp()
                 self._endpoints[CLUSTER_CLIENTS] = make_endpoint(beside, f"{CLUSTER_CLIENTS}.listen", self._reactor)
-                await self.listen(CLUSTER_CLIENTS, factory)
+                port = port_asked(endpoint_string(beside, CLUSTER_CLIENTS) or "")
+                if released is not None and port:
+                    # First, so that a node that finds the port in use always finds the offer.
+                    self._offer = offer_port(self._reactor, self.host_of("resp").host, port, partial(self._release, released))
+                await self.listen(CLUSTER_CLIENTS, factory, is_optional=True)
             except ConfigurationError as error:
                 await self.close(CLUSTER_CLIENTS)
                 _log.warn(
@@ -88,6 +108,17 @@ class Ports:
                     "node counts the keys of all. Set resp_cluster.listen to a free port, or to off",
                     reason=error,
                 )
+
+    async def _release(self, released: Callable[[], None]) -> None:
+        if CLUSTER_CLIENTS not in self._open:
+            return
+        _log.warn(
+            "closing the port for Redis Cluster clients, {address}: another node on this machine is configured to use it. Set "
+            "resp_cluster.listen to a free port, or to off",
+            address=self.address_of(CLUSTER_CLIENTS),
+        )
+        await self.close(CLUSTER_CLIENTS)
+        released()
 
     def _beside_resp(self) -> str:
         """Return the port beside the one for clients, on the same host. Raises ConfigurationError if another section has it."""
@@ -110,6 +141,9 @@ class Ports:
                 closing: Deferred[Any] | None = self._open.pop(section).stopListening()
                 if closing is not None:
                     await closing
+            if section == CLUSTER_CLIENTS and self._offer is not None:
+                offer, self._offer = self._offer, None
+                await maybeDeferred(offer.stopListening)
             tls = self._tls.get(section)
             if tls is not None:
                 tls.stop()
