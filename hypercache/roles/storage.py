@@ -24,9 +24,9 @@ from hypercache.roles.base import Basis
 from hypercache.roles.process.tuning import too_slow
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.stats import identity_figures, link_figures
-from hypercache.storage_tier.backend_check import holds_typed_values
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import Serving
+from hypercache.storage_tier.server.type_probe import holds_typed_values
 from hypercache.storage_tier.server.writes import Intake
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType

@@ -46,7 +46,7 @@ def test_saved_keys_are_set_aside_when_persistence_is_turned_off_and_never_retur
             load_settings(overrides=[f"persistence.mode={mode}", "persistence.segment=4096"]).persistence,
             identity,
             keyspace,
-            Changes(keyspace),
+            Changes(keyspace, clock),
             data_dir=tmp_path,
             reactor=clock,
             failed=pytest.fail,

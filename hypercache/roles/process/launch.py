@@ -16,8 +16,8 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
-from hypercache.roles.ownership import DataDirectoryOwner
 from hypercache.roles.process.huge_pages import use_huge_pages
+from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import take_signals
 from hypercache.roles.process.systemd import ServiceManager
 from hypercache.roles.process.tuning import end_start, keep_free_memory, tune_garbage_collection

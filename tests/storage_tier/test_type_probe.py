@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.errors import BackendUnavailableError
-from hypercache.storage_tier.backend_check import holds_typed_values
+from hypercache.storage_tier.server.type_probe import holds_typed_values
 from tests.storage_tier.nodes import MemoryBackend
 
 if TYPE_CHECKING:
