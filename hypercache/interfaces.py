@@ -19,8 +19,8 @@ class IMessageHandler(Interface):
             message: the decoded message.
 
         Returns:
-            The answer, a Deferred that fires with it, or None for no answer. What is raised becomes an error 0x0007 that tells the
-            peer nothing of its cause.
+            The answer, a Deferred that fires with it, or None for no answer; the method may also be ``async``. What is raised
+            becomes an error 0x0007 that tells the peer nothing of its cause.
         """
 
 
@@ -57,7 +57,7 @@ class IRESPCommand(Interface):
             arguments: list of bytes, the name first.
 
         Returns:
-            The encoded reply (`hypercache.resp.replies`).
+            The encoded reply (`hypercache.resp.replies`). For anything else, the client gets an error that names the command.
 
         Raises:
             CommandError: it carries the error line.

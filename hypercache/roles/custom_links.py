@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import inspect
 import random
 import secrets
 import time
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred
-from zope.interface import implementer
 
 from hypercache.cluster.dialer import Dialer
 from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError
-from hypercache.interfaces import IMessageHandler
 from hypercache.net.addresses import format_address
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.endpoints import make_endpoint
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import PeerFactory
+from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import speaks_ours
 from hypercache.net.tls.port import port_tls
@@ -172,7 +170,7 @@ class _Linking:
         self._schema = SCHEMA.extended(messages)
         self.provider: Any = provider_named(self.settings, self._node_id, time.time, ())
         self.tls = port_tls(self.settings.cluster_tls, "cluster_tls", clock=self.reactor, dials=True)
-        router = Router(self._schema, [_Handler(cls.TYPE, handle) for cls, handle in handlers.items()])
+        router = Router(self._schema, [FunctionHandler(cls.TYPE, handle) for cls, handle in handlers.items()])
         layers = built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None)
         metrics = MessageMetrics(self._schema)
         self.peers = PeerFactory(router, metrics, link_settings(self.settings.cluster), clock=self.reactor, layers=layers)
@@ -228,18 +226,3 @@ class _Linking:
     def settle(self, link: PeerLink) -> str | None:
         """Keep every link."""
         return None
-
-
-@implementer(IMessageHandler)
-class _Handler:
-    """Has a function answer the messages of a type."""
-
-    requires_auth = True
-
-    def __init__(self, message_type: int, handle: Handle) -> None:
-        self.message_type = message_type
-        self._handle = handle
-
-    def handle(self, context: PeerContext, message: Message) -> Any:
-        answer = self._handle(context, message)
-        return ensureDeferred(answer) if inspect.iscoroutine(answer) else answer

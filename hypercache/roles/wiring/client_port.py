@@ -16,6 +16,7 @@ from hypercache.limits import DRAIN_SECONDS
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.plugin_loader.commands import checked_command
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import Waiting
@@ -39,7 +40,7 @@ _log = Logger()
 def make_door(basis: Basis) -> ClientFactory:
     """Return the port for clients, which are the users that their certificates name where the settings say so."""
     settings = basis.settings.resp
-    table = built_in_commands().extended([*debugging(settings), *basis.plugins.commands])
+    table = built_in_commands().extended([*debugging(settings), *map(checked_command, basis.plugins.commands)])
     clients = ClientFactory(table, client_limits(settings), clock=basis.reactor)
     if settings.certificate_user != "none":
         clients.user_of = partial(user_in, by=settings.certificate_user)

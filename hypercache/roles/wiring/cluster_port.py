@@ -21,6 +21,7 @@ from hypercache.net.heartbeat_handler import HeartbeatHandler
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudget
+from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.retry import Retrying
 from hypercache.net.peers.write_queue import BatchLimits
@@ -179,7 +180,10 @@ class Peering:
             *self._replication.handlers(self._applier),
             SchemaHandler(self._plugins.schema),
             *(self._control.handlers() if self._control is not None else ()),
-            *plugin_handlers(self._plugins, self._services(membership)),
+            *(
+                FunctionHandler(each.message_type, each.handle, requires_auth=each.requires_auth)
+                for each in plugin_handlers(self._plugins, self._services(membership))
+            ),
         ):
             self._router.add(handler)
         self._heartbeats = Heartbeats(
