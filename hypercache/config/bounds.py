@@ -118,6 +118,7 @@ CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "proxy.read_from": ("primary", "replica", "nearest"),
     "persistence.mode": ("none", "snapshot", "log", "storage"),
     "persistence.fsync": ("always", "everysec", "no"),
+    "security.signature": ("aes-gmac", "hmac-sha256"),
     "compression.codec": ("off", "zstd", "lz4"),
     "rate.policy": ("pause", "reject"),
     "tracing.export": ("off", "otlp", "console"),

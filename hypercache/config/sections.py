@@ -191,6 +191,7 @@ class SecuritySettings(_Section, frozen=True):
     auth: str = "none"
     key_file: str = ""
     signing: bool = True
+    signature: str = "aes-gmac"
     clock_skew: float = limits.CREDENTIAL_SKEW_SECONDS
     failure_delay: float = limits.AUTH_FAILURE_DELAY_SECONDS
 

@@ -22,6 +22,7 @@ from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import speaks_ours
 from hypercache.net.tls.port import port_tls
+from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import link_settings
 from hypercache.wire import Capability, Message, NodeType
@@ -188,17 +189,10 @@ class _Linking:
     # Terms (`hypercache.net.peers.handshake`)
 
     def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
-        capabilities = _CAPABILITIES
-        if not self.settings.security.signing:
-            capabilities &= ~Capability.SIGNING
-        if self.settings.compression.codec != "off":
-            capabilities |= Capability.COMPRESSION
-        if self.tls is not None:
-            capabilities |= Capability.TLS
         return cls(
             lowest_version=BASE_VERSION,
             highest_version=HIGHEST_VERSION,
-            capabilities=int(capabilities),
+            capabilities=configured_capabilities(_CAPABILITIES, self.settings),
             node_id=self._node_id,
             boot=1,
             cluster_id=self.settings.cluster.id,

@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 from hypercache import Message, connect, listen
 from hypercache.errors import AuthenticationError, ConfigurationError, HyperCacheError, LinkLostError, RefusedError
 from hypercache.net.auth.keyfile import add_key
+from hypercache.net.layers.signing import SigningLayer
 from hypercache.net.streams.stream import FINISHED
 from hypercache.wire.kinds import Part, blob, length, u16
 from tests.certificates import TestAuthority
@@ -152,3 +153,20 @@ async def test_a_place_that_cannot_be_had_is_named():
         await listen("0.0.0.0:0", [Add, Sum], {Add: add})
     with pytest.raises(ConfigurationError, match="unknown setting cluster"):
         await listen("127.0.0.1:0", [Add, Sum], {Add: add}, {"cluster.silense": 3})
+
+
+@pytest.mark.parametrize("listener", ["aes-gmac", "hmac-sha256"])
+@pytest.mark.parametrize("dialer", ["aes-gmac", "hmac-sha256"])
+@pytest_twisted.ensureDeferred
+async def test_each_frame_has_an_hmac_if_either_side_selects_it(serve, tmp_path, monkeypatch, listener, dialer):
+    add_key(tmp_path / "keys", key(valid_from=time.time() - 100, valid_to=time.time() + 1000))
+    settings = {"security.auth": "hmac", "security.key_file": tmp_path / "keys"}
+    signed, send = [], SigningLayer.send
+    monkeypatch.setattr(
+        SigningLayer, "send", lambda layer, frames: (signed.extend(kind for kind, _ in frames), send(layer, frames))
+    )
+    port = await serve(add, **settings, **{"security.signature": listener})
+    link = await connect(port.address, [Add, Sum], settings={**settings, "security.signature": dialer})
+    assert await link.request(Add(1, 2)) == Sum(b"3")
+    uses_hmac = "hmac-sha256" in (listener, dialer)
+    assert ({Add.TYPE, Sum.TYPE} <= set(signed), link.sealer is None) == (uses_hmac, uses_hmac)

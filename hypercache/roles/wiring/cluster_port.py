@@ -29,7 +29,8 @@ from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins, plugin_handlers
-from hypercache.wire import Capability, Message, NodeType
+from hypercache.roles.settings.capabilities import configured_capabilities
+from hypercache.wire import Message, NodeType
 
 if TYPE_CHECKING:
     import random
@@ -269,14 +270,8 @@ class Peering:
         )
 
     def _capabilities(self) -> int:
-        capabilities = Capability(int(CAPABILITIES) & ~self.withheld_capabilities)
-        if not self._settings.security.signing:
-            capabilities &= ~Capability.SIGNING
-        if self._settings.compression.codec != "off":
-            capabilities |= Capability.COMPRESSION
-        if self._tls is not None:
-            capabilities |= Capability.TLS
-        return int(capabilities) | self._role_capabilities | self._plugins.capabilities
+        capabilities = configured_capabilities(int(CAPABILITIES) & ~self.withheld_capabilities, self._settings)
+        return capabilities | self._role_capabilities | self._plugins.capabilities
 
     def _advertised(self, host: Any) -> str:
         """Return where other nodes reach this one; empty where they cannot."""
