@@ -1,4 +1,4 @@
-"""README and docs/ as their readers have them: pages in order, and the code blocks of each."""
+"""Lists the pages of the manual and extracts their code blocks."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class Block(msgspec.Struct, frozen=True):
 
     Attributes:
         place: page and line.
-        language: what stands behind the fence.
-        text: what stands in it.
-        before: the page's text since the block before it.
+        language: the language tag of the fence.
+        text: the content.
+        before: the prose since the previous block.
     """
 
     place: str
@@ -33,7 +33,7 @@ class Block(msgspec.Struct, frozen=True):
 
 
 def pages(root: Path = ROOT) -> list[Path]:
-    """Return README.md and the pages that it names, in its order."""
+    """Return README.md and the pages that it links to, in order."""
     readme = root / "README.md"
     return [readme, *(root / name for name in dict.fromkeys(_LINKED.findall(readme.read_text())))]
 

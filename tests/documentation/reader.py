@@ -1,11 +1,10 @@
-"""Somebody who types all that pages say, in their order and in one folder.
+"""Runs the ``console`` blocks of the given pages, in order and in one folder.
 
     python -m tests.documentation.reader FOLDER PAGE …
 
-A block of the language ``console`` is typed: what stands behind ``$``, and behind the prompts of redis-cli and Python. What stands
-below a command must be what it prints, but for numbers; ``…`` is anything. A block behind a name alone is the file of that name.
-What serves goes on until the text says Ctrl-C, or the page ends. Each page begins without data, as README.md says how. The first
-thing that fails ends it all.
+Lines after ``$`` run in a shell, and lines after a redis-cli or Python prompt are that program's input. Other lines are the
+expected output, in which any number matches a number and ``…`` matches anything. A block that follows a file name is written to
+that file. Servers run until the text says Ctrl-C or the page ends. Each page starts without data. The first failure ends the run.
 """
 
 from __future__ import annotations
@@ -28,25 +27,25 @@ import msgspec
 
 from tests.documentation.pages import Block, blocks_of
 
-PATIENCE_SECONDS: Final = 1800.0
-"""For one command; some install and compile."""
+TIMEOUT_SECONDS: Final = 1800.0
+"""Per command; some commands install and compile."""
 NOT_TYPED: Final = {"make test"}
-"""It runs what runs this."""
+"""Skipped, because it would run this test recursively."""
 _SERVES: Final = re.compile(r"make run|twistd .*hypercache (node|proxy|storage)")
 _PROMPT: Final = re.compile(r"(127\.0\.0\.1:\d+|>>)> ?")
-_FAULT: Final = re.compile(r"#(error|critical)\]|Traceback")
+_ERROR: Final = re.compile(r"#(error|critical)\]|Traceback")
 _FILE: Final = re.compile(r"^`(\S+)`:\n\n\Z", re.MULTILINE)
 _CRASH: Final = re.compile(r"#critical\]|Traceback")
 _SET_FLAGS: Final = 0x8914
 _UP_AND_RUNNING: Final = 0x41
 """SIOCSIFFLAGS, IFF_UP | IFF_RUNNING."""
 _BEFORE: Final = 'cd "$(cat "$SHELL_STATE/folder")" && . "$SHELL_STATE/variables"\n'
-_BEHIND: Final = '\nstatus=$?; pwd >"$SHELL_STATE/folder"; export -p >"$SHELL_STATE/variables"; exit $status'
-"""A shell goes on where the one before it was, and with its variables."""
+_AFTER: Final = '\nstatus=$?; pwd >"$SHELL_STATE/folder"; export -p >"$SHELL_STATE/variables"; exit $status'
+"""Each shell inherits the directory and variables of the previous one."""
 
 
 class Typed(msgspec.Struct):
-    """A command, what is typed into it, and what it prints."""
+    """A command with its input and expected output."""
 
     command: str
     given: list[str] = msgspec.field(default_factory=list)
@@ -54,7 +53,7 @@ class Typed(msgspec.Struct):
 
 
 def commands_of(block: Block) -> list[Typed]:
-    """Return what is typed of a block."""
+    """Return the commands of a block."""
     found: list[Typed] = []
     for line in block.text.splitlines():
         if line.startswith("$ "):
@@ -69,16 +68,16 @@ def commands_of(block: Block) -> list[Typed]:
 
 
 def pattern_of(lines: list[str]) -> re.Pattern[str]:
-    """Return what matches the output that a page shows."""
+    """Return a pattern for the expected output."""
     shown = re.escape("\n".join(lines)).replace("…", ".*")
     return re.compile(re.sub(r"\d+", r"\\d+", shown), re.DOTALL)
 
 
 class Reader:
-    """Somebody with terminals.
+    """Runs commands as a user with several terminals would.
 
     Args:
-        checkout: the folder in which everything is typed.
+        checkout: the folder in which the commands run.
     """
 
     def __init__(self, checkout: Path) -> None:
@@ -86,13 +85,13 @@ class Reader:
         self._state = checkout.parent / "shell"
         self._started: list[subprocess.Popen[str]] = []
         self._serving: list[tuple[subprocess.Popen[str], Path]] = []
-        self._wrong = _FAULT
+        self._forbidden = _ERROR
         own = self._state / "bin"
         own.mkdir(parents=True)
-        # Where it prints to no terminal, redis-cli leaves out what kind of reply it is.
+        # Without a terminal, redis-cli omits the reply type.
         (own / "redis-cli").write_text(f'#!/bin/sh\nexec {shutil.which("redis-cli")} --no-raw "$@"\n')
         (own / "redis-cli").chmod(0o755)
-        # The programs of the environment that this runs in are none of theirs.
+        # Hide the test's own virtual environment from the commands.
         path = [each for each in os.environ["PATH"].split(":") if Path(each) != Path(sys.executable).parent]
         variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
         self._environment = {**variables, "SHELL_STATE": str(self._state), "PATH": ":".join([str(own), *path])}
@@ -103,7 +102,7 @@ class Reader:
         return Path((self._state / "folder").read_text().strip())
 
     def read(self, page: Path) -> None:
-        """Type all that a page says."""
+        """Run all commands of a page."""
         shutil.rmtree(self._checkout / "hypercache-data", ignore_errors=True)
         (self._state / "folder").write_text(str(self._checkout))
         for block in blocks_of(page):
@@ -118,24 +117,24 @@ class Reader:
         self.stop()
 
     def stop(self) -> None:
-        """Press Ctrl-C in all terminals, and look at what was logged there."""
-        self._look()
+        """Send SIGINT to all servers and check their logs."""
+        self._check_logs()
         for process, _ in self._serving:
             os.killpg(process.pid, signal.SIGINT)
         for process, log in self._serving:
-            process.wait(PATIENCE_SECONDS)
+            process.wait(TIMEOUT_SECONDS)
             assert not _CRASH.search(log.read_text()), log.read_text()
         self._serving.clear()
-        self._wrong = _FAULT
+        self._forbidden = _ERROR
 
-    def _look(self) -> None:
-        """Look whether anything has gone wrong until now; from now on others are missed, and the log may say so."""
+    def _check_logs(self) -> None:
+        """Fail if an error was logged so far. A node is about to stop, so after this only crashes count."""
         for _, log in self._serving:
-            assert not self._wrong.search(log.read_text()), log.read_text()
-        self._wrong = _CRASH
+            assert not self._forbidden.search(log.read_text()), log.read_text()
+        self._forbidden = _CRASH
 
-    def leave(self) -> None:
-        """End whatever still runs."""
+    def kill_all(self) -> None:
+        """Kill all remaining processes."""
         for process in self._started:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -148,11 +147,11 @@ class Reader:
             self._serve(typed.command)
             return
         if command.endswith(" SHUTDOWN"):
-            self._look()
-        # Where nobody sits before it, Python shows no values unless it is told to.
+            self._check_logs()
+        # Without a terminal, Python echoes values only with -i.
         interactive = " -i" if command == "python" else ""
-        process = self._start(typed.command + interactive + _BEHIND, subprocess.PIPE)
-        printed, complaints = process.communicate("".join(f"{line}\n" for line in typed.given), PATIENCE_SECONDS)
+        process = self._start(typed.command + interactive + _AFTER, subprocess.PIPE)
+        printed, complaints = process.communicate("".join(f"{line}\n" for line in typed.given), TIMEOUT_SECONDS)
         assert process.returncode == 0, printed + complaints
         if typed.printed:
             assert pattern_of(typed.printed).fullmatch(printed.strip()), printed + complaints
@@ -162,7 +161,7 @@ class Reader:
         with log.open("w") as output:
             process = self._start(command, output)
         self._serving.append((process, log))
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while " ready: " not in log.read_text():
             assert process.poll() is None, log.read_text()
             assert time.monotonic() < deadline, log.read_text()
@@ -184,23 +183,23 @@ class Reader:
 
 
 def raise_loopback() -> None:
-    """Switch on the loopback device: in a network that was just made it is off."""
+    """Bring up the loopback interface, which is down in a new network namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket, contextlib.suppress(PermissionError):
         fcntl.ioctl(any_socket, _SET_FLAGS, struct.pack("16sH14x", b"lo", _UP_AND_RUNNING))
 
 
 def main() -> None:
-    """Read the pages that are named."""
+    """Run the pages given on the command line."""
     checkout, *pages = map(Path, sys.argv[1:])
     raise_loopback()
-    # What was started in the background ignores Ctrl-C, and so would all that it starts.
+    # A background process ignores SIGINT, and its children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     reader = Reader(checkout)
     try:
         for page in pages:
             reader.read(page)
     finally:
-        reader.leave()
+        reader.kill_all()
 
 
 if __name__ == "__main__":

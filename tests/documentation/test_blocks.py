@@ -1,4 +1,4 @@
-"""Each code block of README.md and docs/ says what it is, and is that. What is typed has tests of its own."""
+"""Each code block in the manual is valid in its language. test_typed.py covers the console blocks."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ def test_every_page_is_in_the_readme_and_every_block_has_its_language() -> None:
 
 
 @pytest.mark.parametrize("block", blocks_in("toml"), ids=lambda block: block.place)
-def test_settings_are_settings(block: Block) -> None:
+def test_toml_blocks_are_valid_settings(block: Block) -> None:
     if "project" not in tomllib.loads(block.text):
         load_settings(block.text, [])
 
 
-def test_json_is_json() -> None:
+def test_json_blocks_parse() -> None:
     assert [json.loads(block.text) for block in blocks_in("json")]
 
 
 def is_program(block: Block) -> bool:
-    """Say whether a block runs a reactor, which a process has once."""
+    """Return True if a block runs a reactor, and so needs its own process."""
     return "\nreact(" in block.text
 
 
@@ -58,7 +58,7 @@ def test_programs_run(block: Block, tmp_path: Path) -> None:
 
 
 def test_examples_in_python_run() -> None:
-    # Those with a name are the files of a plug-in, which has tests of its own.
+    # Named blocks are files of the example plug-in, which has its own tests.
     named = re.compile(r"^`\S+`:\n\n\Z", re.MULTILINE)
     examples = [block for block in blocks_in("python") if not (is_program(block) or named.search(block.before))]
     assert len(examples) > 3

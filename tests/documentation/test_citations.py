@@ -1,4 +1,4 @@
-"""Rules and sections that code, tests and pages cite by their numbers stand in docs/."""
+"""Every cited page, rule number and section number exists."""
 
 import re
 
@@ -9,7 +9,7 @@ NUMBERED = re.compile(r"^(?:## )?(\d+)\. ", re.MULTILINE)
 PLACES = ("hypercache/**/*.py", "hypercache/**/*.pxi", "tests/**/*.py", "tests/**/*.txt", "docs/**/*.md")
 
 
-def test_what_is_cited_stands_there() -> None:
+def test_cited_rules_and_sections_exist() -> None:
     numbers = {page.stem: set(NUMBERED.findall(page.read_text())) for page in (ROOT / "docs").rglob("*.md")}
     assert numbers["consistency"] == {str(number) for number in range(1, 20)}
     cited = [
@@ -23,7 +23,7 @@ def test_what_is_cited_stands_there() -> None:
     assert [(path, page, number) for path, page, number in cited if number not in numbers[page]] == []
 
 
-def test_no_page_is_cited_that_is_not_here() -> None:
+def test_cited_pages_exist() -> None:
     pages = {path.name for path in ROOT.glob("**/*.md") if ".venv" not in path.parts}
     cited = {
         (str(path.relative_to(ROOT)), name)

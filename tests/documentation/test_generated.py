@@ -1,4 +1,4 @@
-"""What `make pages` writes into docs/ is there as it would write it now."""
+"""The pages and tables that `make pages` generates are up to date."""
 
 import importlib.util
 

@@ -1,4 +1,4 @@
-"""Files and functions that docs/ names are where it says."""
+"""The source files and functions that the manual names exist."""
 
 import re
 
@@ -16,7 +16,7 @@ def is_defined(name: str, text: str) -> bool:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_what_a_page_names_is_there(page) -> None:
+def test_named_files_and_functions_exist(page) -> None:
     places = PLACE.findall(page.read_text())
     assert [path for path, _ in places if not (ROOT / path).exists()] == []
     assert [(path, name) for path, name in places if name and not is_defined(name, (ROOT / path).read_text())] == []

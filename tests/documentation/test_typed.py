@@ -1,4 +1,4 @@
-"""What README.md and docs/ tell their readers to type is typed, all of it, in its order."""
+"""Runs the manual's console blocks and checks their output."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.process
 OFFLINE = {"PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0", "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
-"""What is installed has all that it needs already. To pip, 0 says here that there is to be no isolation."""
+"""All dependencies are already installed. For pip, 0 here disables build isolation."""
 SCRIPTS = {
     "hypercache": "hypercache.cli import main",
     "twistd": "twisted.scripts.twistd import run as main",
@@ -43,10 +43,10 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def read(checkout: Path, *names: Path, **variables: str) -> None:
-    """Have pages read where all ports are free: in a network of its own."""
+    """Run the pages in a new network namespace, where the default ports are free."""
     own_network = ["unshare", "--map-root-user", "--net"]
     if shutil.which("unshare") is None or subprocess.run([*own_network, "true"], check=False, capture_output=True).returncode:
-        pytest.skip("this machine lets nobody make a network of his own (unshare)")
+        pytest.skip("network namespaces are unavailable (unshare)")
     command = [*own_network, sys.executable, "-m", "tests.documentation.reader", str(checkout), *map(str, names)]
     done = subprocess.run(
         command,
@@ -61,7 +61,7 @@ def read(checkout: Path, *names: Path, **variables: str) -> None:
 
 
 def test_the_readme_does_what_it_says(checkout: Path) -> None:
-    # As after the first `make run`: to install and to compile takes long.
+    # As after the first `make run`: installing and compiling would take too long.
     (site_packages,) = (checkout / ".venv").glob("lib/*/site-packages")
     (site_packages / "checkout.pth").write_text(f"{checkout}\n")
     (checkout / ".venv" / ".installed").touch()

@@ -238,6 +238,6 @@ def test_4_4_a_new_server_is_caught_up_before_it_is_waited_for() -> None:
 
 @pytest.mark.parametrize(("voters", "learners"), [([], []), ([1, 2], [2]), ([0, 1], []), (range(1, 9), []), ([1], range(2, 2000))])
 def test_a_configuration_must_make_sense(voters: list[int], learners: list[int]) -> None:
-    """architecture.md, "The control plane": at most 7 voters."""
+    """control-plane.md, "Leader actions": at most 7 voters."""
     with pytest.raises(ConfigurationChangeError):
         THREE.change(voters, learners)
