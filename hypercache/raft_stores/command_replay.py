@@ -38,3 +38,4 @@ class Replayer:
             return None if any(reply.startswith(_ERROR) for reply in replies) else store.peek(key)
         finally:
             store.discard_all()
+            store.release_all()

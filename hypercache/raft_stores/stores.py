@@ -135,6 +135,8 @@ class RaftStores:
         store = self._by_number.pop(number)
         store.log = dropped_log(store.name)
         store.discard_all()
+        # A client that has it selected keeps the store object alive.
+        store.release_all()
         if self.stores.get(store.name) is store:
             del self.stores[store.name]
 

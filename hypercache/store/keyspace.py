@@ -419,7 +419,7 @@ class Keyspace:
         """Do a bounded share of the background work of every store, another one first each time, and evict what is over a bound."""
         if self._filling is not None:
             return
-        for store in self.logged.values():
+        for store in (*self.logged.values(), *self.aside.values()):
             while store.release_one():
                 if out_of_time():
                     return

@@ -191,6 +191,11 @@ class Upkeep(Versioned):
         """Free a little of what a flush or a drop took; False where there is nothing to do."""
         return self.table.release(_RELEASE_STEP_COUNT)
 
+    def release_all(self) -> None:
+        """Free everything that was removed. The owner of a store that gets no `tend` calls must call this."""
+        while self.release_one():
+            pass
+
     def tend(self, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
         """Do background work until ``out_of_time()`` or all is done: free memory, expire, collect tombstones."""
         while self.release_one():

@@ -20,6 +20,7 @@ cdef enum:
     LONG_VALUE_BYTES = 256 * 1024  # a longer string is such an object: it is handed on without being copied
     BYTES_HEAD = 33  # what a bytes object has beside its content
     BULKY_BYTES = 1 << 22  # freeing so much takes about a millisecond
+    BULKY_MAX_COUNT = 8  # large values that may wait to be freed in steps; further ones are freed at once
     SHED_COUNT = 2000  # members of a collection that are freed at once
 
 cdef extern from *:
@@ -234,7 +235,7 @@ cdef void release(Record* record, list bulky):
     cdef Held held
     if record.value_size == OBJECT:
         held = held_in(record)
-        if held.weight > BULKY_BYTES and bulky is not None and Py_REFCNT(held.value) == 1:
+        if held.weight > BULKY_BYTES and bulky is not None and len(bulky) < BULKY_MAX_COUNT and Py_REFCNT(held.value) == 1:
             bulky.append(<object>held.value)
         Py_XDECREF(held.value)
     hc_free(record)

@@ -9,6 +9,7 @@ cdef enum:
     USES_FACTOR = 10
     SLOTS_COUNT = 16384
     SIFTED_COUNT = 512
+    FLUSHED_MAX_COUNT = 4  # flushed trees that may wait for `release`; one more flush frees the oldest at once
     AHEAD_COUNT = 8  # so many leaves on lies what is fetched
 
 
@@ -530,11 +531,13 @@ cdef class Table:
 
     def empty(self):
         """Remove all records; `release` frees them."""
-        self.buried += self.old
-        self.old = []
-        self.marked = False
         if self.root.count or self.reader != NULL:
-            self.buried.append(self.let_go())
+            self.old.append(self.let_go())
+        flushed, self.old = self.old, []
+        self.marked = False
+        for tree in flushed:
+            self.buried.append(tree)
+            self.limit_buried()
 
     def sift(self, floor):
         """Remove all records whose stamp is not above ``floor``; the others come back slot by slot, when they are asked for."""
@@ -550,6 +553,9 @@ cdef class Table:
             tree.floor_clock, tree.floor_origin = clock, origin
             tree.sifted = bytearray(SLOTS_COUNT)
             self.old.append(tree)
+            if len(self.old) > FLUSHED_MAX_COUNT:
+                sift_some(self, 1 << 30)
+                self.limit_buried()
 
     def adopt(self, Table other not None):
         """Take the records of another table in the place of one's own; whoever reads a copy of either goes on."""
@@ -993,6 +999,18 @@ cdef class Table:
         if text != short:
             free(text)
         return digest
+
+    cdef int limit_buried(self) except -1:
+        """Free the oldest removed tree if too many wait: clients can flush faster than `release` is called."""
+        cdef Tree tree
+        cdef Py_ssize_t used = 0
+        if len(self.buried) > FLUSHED_MAX_COUNT:
+            tree = self.buried.pop(0)
+            # A snapshot that still reads the tree puts it back when it ends.
+            if not tree.readers:
+                free_below(&tree.root, 0, -1, &used, NOTHING_LEFT, None)
+                self.take(used)
+        return 0
 
     cdef Tree let_go(self):
         """Return all records as a tree of their own; whoever reads a copy goes on there."""
