@@ -20,48 +20,61 @@ cdef enum:
     LONG_VALUE_BYTES = 256 * 1024  # a longer string is such an object: it is handed on without being copied
     BYTES_HEAD = 33  # what a bytes object has beside its content
     BULKY_BYTES = 1 << 22  # freeing so much takes about a millisecond
-    BULKY_MAX_COUNT = 8  # large values that may wait to be freed in steps; further ones are freed at once
+    BULKY_MAX_COUNT = 8  # while this many values wait to be freed in steps, a large string is freed at once
     SHED_COUNT = 2000  # members of a collection that are freed at once
 
 cdef extern from *:
     """
     #include <unistd.h>
 
-    /* What was freed is put together by the allocator when it is next asked for much, all of it at once: after a million records
-    whoever asks
-       waits for 30 ms. So it is asked now and then. */
+    /* Allocations made with hc_alloc that hc_free has not freed yet. */
+    static Py_ssize_t hc_live_count;
+
+    /* glibc merges all freed chunks at the next large request, which takes 30 ms after a million records. So make one regularly. */
     static void hc_free(void *at)
     {
         static unsigned freed;
         void *volatile much;
         free(at);
+        hc_live_count--;
         if (++freed % 256 == 0) {
             much = malloc(2048);
             free(much);
         }
     }
 
-    /* What is free at the end of its memory the allocator gives back to the system, all of it at once, too: after five million
-    records that
-       takes 60 ms. So there is a pin every few megabytes, and the last one goes when all behind it is free. */
+    /* glibc returns the free end of its heap to the system in one call, which takes 60 ms after five million records. A small
+       allocation (a pin) every few megabytes splits that into steps. Pins use only malloc, free and sbrk, so they are harmless
+       if another allocator is preloaded. */
     #if defined(__GLIBC__) && !defined(__SANITIZE_ADDRESS__)
-    enum { HC_PINNED_BYTES = 4 << 20, HC_RETRY_BYTES = 1 << 16, HC_PIN_BYTES = 2048 };
-    /* Each pin holds the address of the one before it. */
-    static char *hc_last_pin, *hc_next_pin;
+    enum {
+        HC_PINNED_BYTES = 4 << 20,
+        HC_RETRY_BYTES = 1 << 16,
+        HC_PIN_BYTES = 2048,
+        /* glibc keeps up to 64 MiB free at the end of the heap (mallopt(3), the dynamic M_TRIM_THRESHOLD). */
+        HC_UNPIN_BYTES = (64 << 20) + HC_PINNED_BYTES
+    };
+    typedef struct hc_pin_s {
+        struct hc_pin_s *previous;
+        Py_ssize_t live_count; /* hc_live_count when the pin was placed */
+    } hc_pin_t;
+    static hc_pin_t *hc_last_pin;
+    static char *hc_next_pin;
 
     static void hc_pin(char *at)
     {
-        char *pin;
-        /* What lies behind the end was mapped by itself. */
+        hc_pin_t *pin;
+        /* Memory above the program break is not part of the heap. */
         if (at >= (char *)sbrk(0))
             return;
-        /* One that does not come from the end pins nothing. */
         pin = malloc(HC_PIN_BYTES);
         hc_next_pin = at + HC_RETRY_BYTES;
-        if (pin && pin > at && pin < (char *)sbrk(0)) {
-            *(char **)pin = hc_last_pin;
+        /* A pin is of use only if it comes from the end of the heap. */
+        if (pin && (char *)pin > at && (char *)pin < (char *)sbrk(0)) {
+            pin->previous = hc_last_pin;
+            pin->live_count = hc_live_count;
             hc_last_pin = pin;
-            hc_next_pin = pin + HC_PINNED_BYTES;
+            hc_next_pin = (char *)pin + HC_PINNED_BYTES;
         } else {
             free(pin);
         }
@@ -70,23 +83,20 @@ cdef extern from *:
     static inline void *hc_alloc(size_t size)
     {
         char *at = malloc(size);
+        hc_live_count++;
         if (at >= hc_next_pin)
             hc_pin(at);
         return at;
     }
 
+    /* Frees the last pin if the data set has shrunk below it and it is near the end of the heap. Returns whether it did. */
     static int hc_unpin(void)
     {
-        char *pin = hc_last_pin, *behind;
-        size_t head = sizeof(size_t);
-        if (!pin)
+        hc_pin_t *pin = hc_last_pin;
+        if (!pin || hc_live_count >= pin->live_count || (char *)sbrk(0) - (char *)pin > HC_UNPIN_BYTES)
             return 0;
-        /* Before each piece stands its length, with three flags. The last piece is what is free, and reaches to the end. */
-        behind = pin + (*(size_t *)(pin - head) & ~(size_t)7);
-        if (behind + (*(size_t *)(behind - head) & ~(size_t)7) < (char *)sbrk(0))
-            return 0;
-        hc_last_pin = *(char **)pin;
-        hc_next_pin = hc_last_pin ? hc_last_pin + HC_PINNED_BYTES : NULL;
+        hc_last_pin = pin->previous;
+        hc_next_pin = hc_last_pin ? (char *)hc_last_pin + HC_PINNED_BYTES : NULL;
         free(pin);
         return 1;
     }
@@ -235,8 +245,10 @@ cdef void release(Record* record, list bulky):
     cdef Held held
     if record.value_size == OBJECT:
         held = held_in(record)
-        if held.weight > BULKY_BYTES and bulky is not None and len(bulky) < BULKY_MAX_COUNT and Py_REFCNT(held.value) == 1:
-            bulky.append(<object>held.value)
+        if held.weight > BULKY_BYTES and bulky is not None and Py_REFCNT(held.value) == 1:
+            # Clients can overwrite strings faster than the steps free them.
+            if len(bulky) < BULKY_MAX_COUNT or type(<object>held.value) is not bytes:
+                bulky.append(<object>held.value)
         Py_XDECREF(held.value)
     hc_free(record)
 

@@ -59,6 +59,8 @@ cdef class Table:
     cdef list old, buried
     # Large values that went, to be freed in steps.
     cdef list bulky
+    # Whether `release` has freed records and is still returning their memory to the system.
+    cdef bint is_shrinking
     # Behind what the last eviction has weighed: its leaf, and the place in it.
     cdef Position hand
     cdef uint32_t hand_place
@@ -649,6 +651,9 @@ cdef class Table:
         if self.marked:
             unmark(self)
             return True
+        if self.bulky:
+            free_some(self.bulky)
+            return True
         while self.buried:
             tree = self.buried[len(self.buried) - 1]
             if tree.readers:
@@ -659,14 +664,14 @@ cdef class Table:
             if not tree.root.count:
                 self.buried.pop()
             self.take(used)
-            return True
-        if self.bulky:
-            free_some(self.bulky)
+            self.is_shrinking = True
             return True
         if self.old:
             sift_some(self, limit)
             return True
-        return hc_unpin()
+        # Pins belong to the process. After a flush they are this table's work; otherwise one goes per call.
+        self.is_shrinking = hc_unpin() and self.is_shrinking
+        return self.is_shrinking
 
     # For the commands
 
