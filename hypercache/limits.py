@@ -65,6 +65,7 @@ CLUSTER_CLIENTS_PORT_STEP: Final = 3000
 # How long a node waits for another one to release such a default port; then it fails to start.
 PORT_RELEASE_SECONDS: Final = 10.0
 READ_CHUNK_BYTES: Final = 32 * KIB
+TCP_KEEPALIVE_SECONDS: Final = 300
 # Clients beyond the bound that have not taken the word of that.
 REFUSED_CLIENTS_MAX_COUNT: Final = 16
 
@@ -506,6 +507,10 @@ BUSY_SECONDS: Final = 5.0
 # Start and shutdown: how often a service manager hears that they go on, and for how long twistd waits for a daemon's start.
 MANAGER_PATIENCE_SECONDS: Final = 10.0
 START_WATCHED_SECONDS: Final = 10.0
+# The event loop gives up after this many consecutive iterations that raise.
+LOOP_FAILURES_MAX_COUNT: Final = 10
+# The process then has this long for an orderly stop.
+FAILED_STOP_SECONDS: Final = 30.0
 DRAIN_SECONDS: Final = 10.0
 # Who reads nothing for so long of what waits for it is not waited for.
 DRAIN_STALL_SECONDS: Final = 1.0

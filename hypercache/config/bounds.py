@@ -98,6 +98,7 @@ HIGHEST: Final[Mapping[str, float]] = {
     # What Hello can say.
     "cluster.max_frame": (1 << 32) - 1,
     "memory.samples": (1 << 31) - 1,
+    "resp.tcp_keepalive": (1 << 31) - 1,
     "node.id": (1 << 64) - 1,
     "proxy.hedge_percentile": 99.9,
     "tracing.sample": 1,

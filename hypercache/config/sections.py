@@ -46,6 +46,7 @@ class RespSettings(_Section, frozen=True):
     output_pause: int = limits.OUTPUT_BUFFER_PAUSE_BYTES
     output_max: int = limits.OUTPUT_BUFFER_MAX_BYTES
     output_stall: float = limits.OUTPUT_STALL_SECONDS
+    tcp_keepalive: int = limits.TCP_KEEPALIVE_SECONDS
 
 
 class RespClusterSettings(_Section, frozen=True):

@@ -45,6 +45,7 @@ class Session:
         "draft",
         "foreign",
         "forwarded",
+        "is_disconnected",
         "keyspace",
         "last_command",
         "last_ms",
@@ -98,6 +99,7 @@ class Session:
         self.channels: dict[Name, None] = {}  # what its client listens to
         self.listens = [0, 0, 0]  # how many of these are channels, patterns, and channels of one slot
         self.push: Callable[[bytes], None] = lambda _: None  # sends its client what it has not asked for
+        self.is_disconnected: Callable[[], bool] = lambda: False  # whether its client has closed, even if that is unread
         # Notes what it reads, for a client that is to hear when that changes; None where nobody is.
         self.tracking: Tracking | None = None
         # Set by a command whose reply comes later, which itself returns None: called once with what takes the reply.

@@ -34,10 +34,13 @@ class Role(Service):
 
     def __init__(self) -> None:
         self.let_go: Callable[[], object] = lambda: None  # called when the cluster has let it go: whoever runs it stops it
+        self.on_failure: Callable[[], object] = self._let_go  # called when its event loop has failed and its ports are closed
 
     def startService(self) -> None:
         """Start."""
         super().startService()
+        if isinstance(self._reactor, LeanReactor):
+            self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
         self.admin.waits_for = "the rest of its start"
         self.started = ensureDeferred(self._start())
         self.started.addCallback(self._has_started)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from ctypes.util import find_library
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -40,4 +41,4 @@ def test_a_node_fills_and_frees_memory_with_a_preloaded_allocator(
             client.flushall()
             wait_until(lambda: client.info("memory")["used_memory"] < 1 << 20, what="freeing the flushed keys")
             assert client.memory_purge()
-    assert node.terminate() == 0
+    assert node.terminate() == -signal.SIGTERM

@@ -6,10 +6,10 @@ import tracemalloc
 
 import pytest
 
-from hypercache.consensus.stores.replaying import Replayer
-from hypercache.consensus.stores.stores import RaftStores
-from hypercache.control.definitions import Level, StoreDefinition
+from hypercache.cluster_state.definitions import Level, StoreDefinition
 from hypercache.core import COMPILED
+from hypercache.raft_stores.command_replay import Replayer
+from hypercache.raft_stores.stores import RaftStores
 from tests.resp.exchange import request
 from tests.store.stores import make, make_keyspace, never
 

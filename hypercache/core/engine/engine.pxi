@@ -82,6 +82,11 @@ cdef class Engine:
         return self.waits and (self.pending is not None or self.other.waiting)
 
     @property
+    def blocked(self):
+        """Whether the request that waits is a blocking command, which may wait without limit."""
+        return self.waits and self.pending is None and self.other.blocked
+
+    @property
     def behind(self):
         """Whether something was read while requests waited."""
         return self.waits and self.held_size > 0

@@ -258,7 +258,7 @@ cdef class Door:
         """Have a long turn end soon where Python has run a command: a plug-in's may have given the real reactor something to do."""
         if core.has_called:
             core.has_called = False
-            self.end_within(AWAITED_NS / 1e9)
+            self.end_ns = min(self.end_ns, monotonic_ns() + TURN_NS)
         return 0
 
     def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
@@ -294,6 +294,21 @@ cdef class Door:
             self.tell()
         return others or ()
 
+    def recover(self, error):
+        """Finish the round that an exception in `serve` interrupted.
+
+        Clients whose requests were read but may not have run are disconnected. Sockets that were not read are still ready.
+        """
+        cdef Line line
+        readers, self.readers = self.readers, []
+        self.gathered = 0
+        self.lively = False
+        self.end_round()
+        for line in readers:
+            if line.is_open():
+                self.lines[line.fd] = None
+            line.protocol.failed(error)
+
     cdef void have_told(self) noexcept:
         """Be woken for telling, in case that no request comes when it is due.
 
@@ -312,13 +327,18 @@ cdef class Door:
         cdef Table table
         self.told_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
-        for table, each in changed.items():
-            if table.teller is not None:
-                table.teller.tell(table)
-        for table, each in changed.items():
-            if table.teller is None or table.teller.has_left(table):
-                self.calm = False
-                each.changed()
+        try:
+            for table, each in changed.items():
+                if table.teller is not None:
+                    table.teller.tell(table)
+            for table, each in changed.items():
+                if table.teller is None or table.teller.has_left(table):
+                    self.calm = False
+                    each.changed()
+        except BaseException:
+            # Replicas and the disk must still get these changes: the next call tries again.
+            self.changed.update(changed)
+            raise
         return 0
 
     cdef list serve_round(self, epoll_event* events, int count):
@@ -388,7 +408,7 @@ cdef class Door:
         for line in self.answered:
             try:
                 line.release()
-            except Exception as error:
+            except BaseException as error:
                 line.protocol.failed(error)
         self.answered.clear()
         self.held_size = 0
@@ -462,26 +482,24 @@ cdef class Door:
         cdef int at, count = len(self.readers)
         cdef Read* reads = self.reads
         cdef Line line
-        try:
-            for at in range(count):
-                if at + 2 < count:
-                    fetch_place(&(<Line>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
-                if at + 1 < count:
-                    fetch_record(&(<Line>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
-                line = <Line>self.readers[at]
-                if self.lines[reads[at].fd] is line:
-                    line.engine.core.received += reads[at].size
-                    self.run(reads[at].fd, line, reads[at].at, reads[at].size)
-                    continue
-                # What another client has sent has ended it, or changed what it may do.
-                self.calm = False
-                try:
-                    line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
-                except Exception as error:
-                    line.protocol.failed(error)
-        finally:
-            self.readers.clear()
-            self.gathered = 0
+        for at in range(count):
+            if at + 2 < count:
+                fetch_place(&(<Line>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
+            if at + 1 < count:
+                fetch_record(&(<Line>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
+            line = <Line>self.readers[at]
+            if self.lines[reads[at].fd] is line:
+                line.engine.core.received += reads[at].size
+                self.run(reads[at].fd, line, reads[at].at, reads[at].size)
+                continue
+            # What another client has sent has ended it, or changed what it may do.
+            self.calm = False
+            try:
+                line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
+            except BaseException as error:
+                line.protocol.failed(error)
+        self.readers.clear()
+        self.gathered = 0
         return 0
 
     cdef bint serve_peer(self, int fd, PeerLine line) except -1:
@@ -496,7 +514,7 @@ cdef class Door:
             else:
                 line.receive_sealed(self.peer_buffer, size, wall_ms())
             self.calm = self.calm and line.calm
-        except Exception as error:
+        except BaseException as error:
             self.close(fd)
             line.link.failed(error)
         finally:
@@ -542,7 +560,7 @@ cdef class Door:
                 pending.door, pending.line, pending.fd = self, line, fd
             if engine.table.dirty or engine.table.lapsed:
                 self.note_change(engine.table, line.protocol)
-        except Exception as error:
+        except BaseException as error:
             self.lines[fd] = None
             line.protocol.failed(error)
         finally:

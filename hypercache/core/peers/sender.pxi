@@ -207,7 +207,7 @@ cdef class Sender:
 
     cdef bint is_drained(self) except -1:
         """Say whether the transport is open, and has sent all that it was given (`hypercache.net.reactor.direct_send`)."""
-        return self.transport.connected and not (self.transport.dataBuffer or self.transport._tempDataBuffer)
+        return self.transport.connected and self.transport.is_drained
 
     cdef bint seal(self) except -1:
         """Put a seal before the frames, where the link has seals; False where they are too long for one."""

@@ -66,7 +66,7 @@ class Taking:
             self._door.open_peer(self.peer.transport.fileno(), self.line)
         self.line.feed(data, int(self._factory.wall() * 1000))
 
-    def failed(self, error: Exception) -> None:
+    def failed(self, error: BaseException) -> None:
         """End the link for a bug, which must not take the others along."""
         _log.failure("the link to {address} failed", Failure(error), address=self.peer.address)
         self.peer.transport.abortConnection()

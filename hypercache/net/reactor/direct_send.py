@@ -18,14 +18,39 @@ if TYPE_CHECKING:
 
 
 class DirectSend(tcp.Connection):
-    """A TCP connection whose first send is direct."""
+    """A TCP connection whose first send is direct.
+
+    Attributes:
+        is_drained: whether Twisted has nothing queued, so that data may be written to the socket itself. It follows the public
+            `startWriting` and `stopWriting`, because Twisted's buffers are private.
+    """
+
+    is_drained = True
+    _always_queues = False
+
+    def startWriting(self) -> None:
+        """Wait for the socket to become writable: data is queued, or the connection is closing."""
+        self.is_drained = False
+        super().startWriting()
+
+    def stopWriting(self) -> None:
+        """Stop waiting for that."""
+        self.is_drained = not self._always_queues
+        super().stopWriting()
+
+    def abortConnection(self) -> None:
+        """Close at once. Queued data is dropped, so no later write may reach the socket."""
+        self._stop_direct_sends()
+        super().abortConnection()
+
+    def _stop_direct_sends(self) -> None:
+        self._always_queues, self.is_drained = True, False
 
     def write(self, data: bytes) -> None:
         """Send at once where nothing is queued, queue what the kernel does not take."""
-        queued = self.dataBuffer or self._tempDataBuffer or self.TLS
         # A pull producer is asked for more when the queue has emptied, so it must pass through the queue.
         direct = self.producer is None or self.streamingProducer
-        if data and self.connected and direct and not queued and not self.disconnecting and not self._writeDisconnected:
+        if data and self.connected and direct and self.is_drained and not self.TLS and not self.disconnecting:
             try:
                 sent = self.socket.send(data)
             except OSError:

@@ -1,4 +1,4 @@
-"""All TCP connections of a node behind one reader of the reactor, and a first send without a detour.
+"""All TCP and Unix connections of a node behind one reader of the reactor, and a first send without a detour.
 
 A reactor calls each ready socket within a logging context, and a transport's write waits for the next turn with two system
 calls of registration. At one request a read that is half of what a request costs. `LeanReactor` has an epoll of its own, whose
@@ -16,19 +16,22 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet import tcp
+from twisted.internet import tcp, unix
 from twisted.internet.base import DelayedCall
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import IHalfCloseableDescriptor, IReactorFDSet, IReadDescriptor
 from twisted.internet.main import CONNECTION_DONE
+from twisted.internet.posixbase import PosixReactorBase
 from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache.core import COMPILED
+from hypercache.limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import Rest
+from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,18 +44,34 @@ EVENTS_PER_TURN: Final = 512
 ROUNDS_PER_TURN: Final = 4
 """How often what is put off by what was put off runs within one turn, before it has to wait for the next."""
 JOINED_SECONDS: Final = 0.005
-"""For how long turns follow one another without the real reactor, each turn of which costs as much as five requests."""
+"""While requests are closer together than this, the loop waits for the next one itself: an iteration of the real reactor costs as
+much as five requests."""
+SHARED_TURN_SECONDS: Final = 0.0002
+"""How long the loop may keep the thread if the real reactor has, or may have, other work that the loop cannot see."""
 LONG_TURN_SECONDS: Final = 0.1
 """How long a turn may be where the real reactor has nothing to watch. The kernel sets a timer that is nearer than its own
 next tick anew for each wait, which costs a fifth of a request."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """New connections that a port takes in a turn."""
 
+_POSIX: Final[Any] = PosixReactorBase
+
 _log = Logger()
 
 
 class LeanServer(DirectSend, tcp.Server):
     """A server's side of a TCP connection whose first send is direct."""
+
+
+class LeanUnixServer(DirectSend, unix.Server):
+    """The same for a Unix socket, which can also pass file descriptors."""
+
+    doRead = unix.Server.doRead
+
+    def sendFileDescriptor(self, fileno: int) -> None:
+        """Queue a descriptor. Only Twisted's own write path sends it."""
+        self._stop_direct_sends()
+        super().sendFileDescriptor(fileno)
 
 
 class LeanPort(tcp.Port):
@@ -71,8 +90,8 @@ class LeanReactor:
     """Stands in for a reactor; what it has no part in goes to the real one.
 
     Args:
-        alone: whether that has little else to serve but timers: then it waits for up to `JOINED_SECONDS` while requests come, and
-            until its next timer where it has nothing else.
+        alone: whether the process runs nothing but this role. While requests keep coming and the real reactor has no sockets of
+            its own, the loop then keeps the thread until the next timer is due.
 
     Attributes:
         ends_turns: what is put off for no time while sockets are served runs when they all are.
@@ -80,11 +99,13 @@ class LeanReactor:
         began: when it was made, by its own clock.
         rest: whether the process rests; whatever is read may end that.
         door: serves clients' connections in compiled code, those that it was given; None where there is none.
+        on_failure: called if the loop has failed for good and closes all its sockets.
     """
 
     ends_turns = True
 
     def __init__(self, reactor: Any, *, alone: bool = False) -> None:
+        warn_of_missing_internals(reactor)
         self._reactor = reactor
         self.alone = alone
         # It is asked for with each request: `__getattr__` would be the dearest part of that.
@@ -92,7 +113,14 @@ class LeanReactor:
         self.began = self.seconds()
         self.rest = Rest(self)
         self._epoll = select.epoll()
-        self.door = door_of(self._epoll.fileno(), alone=alone)
+        # What the real reactor reads for its own sake; None if the loop must never keep the thread for long.
+        self._internal = internal_readers(reactor) if alone else None
+        self._is_shared = self._internal is None
+        self.door = door_of(self._epoll.fileno(), alone=not self._is_shared)
+        self.on_failure: Callable[[], object] = lambda: None
+        # Consecutive iterations that ended with an exception.
+        self._failures = 0
+        self._has_failed = False
         self._masks: dict[int, int] = {}
         self._sockets: dict[int, Any] = {}
         self._numbers: dict[Any, int] = {}
@@ -107,9 +135,8 @@ class LeanReactor:
         self._closing = threading.Lock()
         self._waker = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._waker, select.EPOLLIN)
-        # What the real reactor reads for its own sake; what wakes it ends a turn.
-        self._internal = getattr(reactor, "_internalReaders", ()) if alone and getattr(reactor, "waker", None) else None
         if self._internal is not None:
+            # What wakes the real reactor ends a turn.
             self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)
         # Endpoints choose their ways by what a reactor provides.
         directlyProvides(self, providedBy(reactor))
@@ -161,6 +188,20 @@ class LeanReactor:
         """Connect as the real reactor does, with TLS over a lean connection."""
         wrapped: Any = TLSMemoryBIOFactory(contextFactory, True, factory)
         return self.connectTCP(host, port, wrapped, timeout, bindAddress)
+
+    # IReactorUNIX, IReactorSocket. Twisted's own methods register the sockets with the reactor that they are given as `self`.
+
+    def listenUNIX(self, address: str, factory: ServerFactory, backlog: int = 50, mode: int = 0o666, wantPID: bool = False) -> Any:  # noqa: N803 - IReactorUNIX's signature
+        """Listen as the real reactor does, with lean connections."""
+        return _with_lean_servers(_POSIX.listenUNIX(self, address, factory, max(backlog, 511), mode, wantPID))
+
+    def connectUNIX(self, *args: Any, **kw: Any) -> Any:
+        """Connect as the real reactor does, with a connection that this loop serves."""
+        return _POSIX.connectUNIX(self, *args, **kw)
+
+    def adoptStreamPort(self, *args: Any, **kw: Any) -> Any:
+        """Listen on an inherited socket (systemd's socket activation), with lean connections."""
+        return _with_lean_servers(_POSIX.adoptStreamPort(self, *args, **kw))
 
     # IReactorTime, IReactorFromThreads
 
@@ -233,7 +274,9 @@ class LeanReactor:
         return "LeanReactor"
 
     def connectionLost(self, reason: Failure) -> None:
-        """Close everything: the real reactor stops."""
+        """Close everything: the real reactor stops, or `doRead` has given up."""
+        if self._has_failed:
+            self.on_failure()
         for each in self.removeAll():
             _end(each, reason)
         with self._closing:
@@ -249,20 +292,42 @@ class LeanReactor:
         self.connectionLost(Failure(CONNECTION_DONE))
 
     def doRead(self) -> None:
-        """Serve the sockets that are ready; while they keep coming, and no timer is due, go on with that."""
+        """Serve the sockets that are ready, and recover from an exception that no connection has handled.
+
+        If recovery fails, or after `LOOP_FAILURES_MAX_COUNT` failures in a row, this raises: the real reactor then calls
+        `connectionLost`.
+        """
+        try:
+            self._iterate()
+        except BaseException as error:
+            self._serving = False
+            self._failures += 1
+            # It stays set if the recovery raises, too.
+            self._has_failed = True
+            self._reschedule_put_off()
+            if self._failures >= LOOP_FAILURES_MAX_COUNT:
+                raise
+            _log.failure("an iteration of the event loop failed; continuing")
+            if self.door is not None:
+                self.door.recover(error)
+            self._has_failed = False
+        else:
+            self._failures = 0
+
+    def _iterate(self) -> None:
+        """Serve what is ready. Go on while requests keep coming and the real reactor has nothing to do."""
         door = self.door
         self._turn()
-        if not (self.alone and door is not None and door.lively):
+        if door is None or self._internal is None:
             return
-        end = self.seconds() + JOINED_SECONDS
         while door.lively and not self._epoll.closed:
-            seconds = LONG_TURN_SECONDS if self._has_no_others() else end - self.seconds()
-            timeout = self._reactor.timeout()
-            if timeout is not None and timeout < seconds:
-                seconds = timeout
-            if seconds <= 0:
+            self._is_shared = not self._has_no_others()
+            if self._is_shared:
                 break
-            self._turn(seconds)
+            timeout = self._reactor.timeout()
+            if timeout is not None and timeout <= 0:
+                break
+            self._turn(LONG_TURN_SECONDS if timeout is None else min(timeout, LONG_TURN_SECONDS))
 
     def _has_no_others(self) -> bool:
         """Say whether the real reactor watches nothing but this one, and what wakes it."""
@@ -283,11 +348,14 @@ class LeanReactor:
                 self._run(call)
         self._serving = False
         if self._put_off:
-            calls, self._put_off = self._put_off, []
-            for call in calls:
-                self._rearm(call)
+            self._reschedule_put_off()
         if self.rest.is_on:
             self.rest.look()
+
+    def _reschedule_put_off(self) -> None:
+        calls, self._put_off = self._put_off, []
+        for call in calls:
+            self._rearm(call)
 
     def _serve(self, seconds: float) -> None:
         sockets: dict[int, Any] = self._sockets
@@ -295,8 +363,10 @@ class LeanReactor:
         closed.clear()
         if self.door is None:
             events = self._epoll.poll(0, EVENTS_PER_TURN)
+        elif seconds:
+            events = self.door.serve(seconds, waits=True)
         else:
-            events = self.door.serve(seconds, waits=True) if seconds else self.door.serve()
+            events = self.door.serve(SHARED_TURN_SECONDS) if self._is_shared else self.door.serve()
         for number, event in events:
             # One may have closed another, or itself, since the poll; its number may even be a new one's already.
             each = sockets.get(number)
@@ -317,20 +387,20 @@ class LeanReactor:
                     why = each.doWrite()
                 if not why and event & (select.EPOLLHUP | select.EPOLLERR) and not event & select.EPOLLIN:
                     why = ConnectionLost()
-            except Exception as error:  # noqa: BLE001 - one connection's fault must not end the others
+            except BaseException as error:  # noqa: BLE001 - one connection's fault must not end the others
                 _log.failure("a connection failed")
                 why = error
             if why:
                 self._disconnect(each, why, reading=reading)
 
-    def _disconnect(self, each: Any, why: Exception, *, reading: bool) -> None:
+    def _disconnect(self, each: Any, why: BaseException, *, reading: bool) -> None:
         self.removeReader(each)
         reason = Failure(why)
         # The far side has closed its half; after a write the same means that this side is done.
         if reading and isinstance(why, ConnectionDone) and IHalfCloseableDescriptor.providedBy(each):
             try:
                 each.readConnectionLost(reason)
-            except Exception as error:  # noqa: BLE001 - see above
+            except BaseException as error:  # noqa: BLE001 - see above
                 _log.failure("a connection failed")
                 reason = Failure(error)
             else:
@@ -348,7 +418,7 @@ class LeanReactor:
             function, args, kw = handed_over.popleft()
             try:
                 function(*args, **kw)
-            except Exception:  # noqa: BLE001 - one thread's fault must not end the others
+            except BaseException:  # noqa: BLE001 - one thread's fault must not end the others
                 _log.failure("what a thread handed over failed")
 
     def _run(self, call: DelayedCall) -> None:
@@ -361,7 +431,7 @@ class LeanReactor:
         call.called = 1
         try:
             call.func(*call.args, **call.kw)
-        except Exception:  # noqa: BLE001 - one call's fault must not end the others
+        except BaseException:  # noqa: BLE001 - one call's fault must not end the others
             _log.failure("what was put off failed")
 
     def _rearm(self, call: DelayedCall) -> None:
@@ -401,6 +471,11 @@ class LeanReactor:
             self._epoll.unregister(number)
 
 
+def _with_lean_servers(port: Any) -> Any:
+    port.transport = LeanUnixServer if isinstance(port, unix.Port) else LeanServer
+    return port
+
+
 def door_of(epoll: int, *, alone: bool) -> Any:
     """Return what serves connections in compiled code; None where there is none."""
     if not COMPILED:
@@ -417,7 +492,7 @@ def _nothing(call: DelayedCall) -> None:
 def _end(each: Any, reason: Failure) -> None:
     try:
         each.connectionLost(reason)
-    except Exception:  # noqa: BLE001 - what a protocol does at its end must not end the others
+    except BaseException:  # noqa: BLE001 - what a protocol does at its end must not end the others
         _log.failure("a connection failed at its end")
 
 

@@ -83,9 +83,7 @@ class Replies:
     @property
     def is_idle(self) -> bool:
         """Whether everything went out, so that whoever writes next may do so to the socket itself."""
-        transport = self._transport
-        queued = getattr(transport, "dataBuffer", b"") or getattr(transport, "_tempDataBuffer", ())
-        return not (self.blocked or self._waiting or self._closing or queued)
+        return not (self.blocked or self._waiting or self._closing) and getattr(self._transport, "is_drained", False)
 
     def write(self, replies: bytes | list[bytes]) -> None:
         """Write the replies to one read, or keep what the transport has no room for. Long ones may come in pieces.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -20,12 +21,14 @@ from hypercache.limits import (
     QUERY_BUFFER_MAX_BYTES,
     READ_CHUNK_BYTES,
     REFUSED_CLIENTS_MAX_COUNT,
+    TCP_KEEPALIVE_SECONDS,
     VALUE_MAX_BYTES,
 )
 from hypercache.net.reactor.close import hang_up
-from hypercache.net.reactor.epoll import LeanServer
+from hypercache.net.reactor.epoll import LeanServer, LeanUnixServer
 from hypercache.net.reactor.periodic import Duty
 from hypercache.net.resp_server.output_buffer import Replies
+from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
 from hypercache.resp import CommandTable, RequestParser, ServerContext, Session, engine_for
 
@@ -46,10 +49,11 @@ class ClientLimits(msgspec.Struct):
         max_clients: connections at once.
         idle_timeout: seconds without a command after which one is closed; 0 for never.
         value_max: the longest argument, in bytes.
-        query_buffer: the most that an unfinished command may take, in bytes.
+        query_buffer: the most that an unfinished command may take, or the input behind a blocked or paused one, in bytes.
         output_pause: unsent replies, in bytes, from which on a client is not read from.
         output_max: unsent replies, in bytes, at which it is cut; a single reply may exceed it.
         output_stall: seconds for which a client may read nothing of what waits before it is cut.
+        tcp_keepalive: seconds of silence after which a new connection is probed; 0 for never.
     """
 
     max_clients: int = CLIENTS_MAX_COUNT
@@ -59,6 +63,7 @@ class ClientLimits(msgspec.Struct):
     output_pause: int = OUTPUT_BUFFER_PAUSE_BYTES
     output_max: int = OUTPUT_BUFFER_MAX_BYTES
     output_stall: float = OUTPUT_STALL_SECONDS
+    tcp_keepalive: int = TCP_KEEPALIVE_SECONDS
 
 
 class ClientProtocol(Protocol):
@@ -75,6 +80,10 @@ class ClientProtocol(Protocol):
         self._engine = engine_for(self.session, factory.table, parser, self._ready)
         self._engine.in_pieces = True
         self._reading = True
+        # A blocked or paused client is still read from, because its close comes behind its data. That input waits in `_backlog`.
+        self._reads_ahead = False
+        self._backlog = bytearray()
+        self._next_chunk: Any = None
         self._served = False
         self._finishing = False
         self._killed = False
@@ -99,7 +108,10 @@ class ClientProtocol(Protocol):
         self.session.address = self._addresses[0]
         if hasattr(transport, "setTcpNoDelay"):
             transport.setTcpNoDelay(True)
-            transport.setTcpKeepAlive(True)
+        handle = getattr(transport, "socket", None)
+        if handle is not None:
+            set_keepalive(handle, factory.limits.tcp_keepalive)
+            self.session.is_disconnected = partial(is_closed_by_peer, handle)
         # What one client may have run at a time, when each of its commands evicts: a few milliseconds.
         transport.bufferSize = READ_CHUNK_BYTES
         self._replies = Replies(transport, clock=factory.clock, limits=factory.limits, on_room=self._go_on, on_cut=self._cut)
@@ -116,7 +128,7 @@ class ClientProtocol(Protocol):
 
     def _line_for(self, transport: Any) -> Any:
         """Return what has the connection served in compiled code; None where anything else than its socket is in between."""
-        door = getattr(transport.reactor, "door", None) if type(transport) is LeanServer else None
+        door = getattr(transport.reactor, "door", None) if type(transport) in (LeanServer, LeanUnixServer) else None
         if door is None or self.factory.wall is not time.time:
             return None
         from hypercache.core._compiled import Line
@@ -131,6 +143,7 @@ class ClientProtocol(Protocol):
             self.session.closing = True
             self._line = None
             self._engine.close()
+            self._backlog.clear()
             # Else it would refer to itself.
             self.session.push = _unheard
             self._replies.end()
@@ -153,7 +166,12 @@ class ClientProtocol(Protocol):
         if not self._served or self.session.closing or self._finishing:
             return
         self.factory.fed_bytes += len(data)
-        self._feed(data)
+        if not (self._reads_ahead or self._backlog):
+            self._feed(data)
+            return
+        self._backlog += data
+        if len(self._backlog) > self.factory.limits.query_buffer:
+            self._cut(f"it sent over {self.factory.limits.query_buffer} bytes while blocked or paused (resp.query_buffer)")
 
     def _feed(self, data: bytes) -> None:
         factory = self.factory
@@ -163,6 +181,7 @@ class ClientProtocol(Protocol):
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Send the replies to what was run, long ones in pieces, and see what is to happen then."""
+        self._reads_ahead = False
         if replies:
             self._replies.write(replies)
         self.factory.after_feed()
@@ -179,7 +198,7 @@ class ClientProtocol(Protocol):
 
     def _serve_directly(self) -> None:
         """Have what comes next served in compiled code, where that may be."""
-        if self._line is not None and self._reading and not self._finishing and self._replies.is_idle:
+        if self._line is not None and self._reading and not (self._finishing or self._backlog) and self._replies.is_idle:
             transport: Any = self.transport
             transport.reactor.door.open(transport.fileno(), self._line)
 
@@ -194,20 +213,23 @@ class ClientProtocol(Protocol):
         """Hear that what was run has changed something."""
         self.factory.after_feed()
 
-    def failed(self, error: Exception) -> None:
+    def failed(self, error: BaseException) -> None:
         """End the connection for a bug, which must not take the others along."""
         _log.failure("a connection failed", Failure(error))
         self.transport.abortConnection()
 
     def _wait(self) -> None:
         """Have the commands that wait go on when they can."""
-        if not self._engine.waiting:
-            self._stop_reading()
-            if not self._replies.blocked:
-                self.factory.hold_back(self)
-        elif self._engine.behind:
+        engine, factory = self._engine, self.factory
+        waiting = engine.waiting
+        self._reads_ahead = engine.blocked if waiting else factory.server.pause_until_ms > factory.wall() * 1000
+        if self._reads_ahead:
+            self._start_reading()
+        elif not waiting or engine.behind or self._backlog:
             # Whoever waits for its replies before it sends more costs the reactor nothing.
             self._stop_reading()
+        if not (waiting or self._replies.blocked):
+            factory.hold_back(self)
 
     def _ready(self) -> None:
         """Go on with the replies that came."""
@@ -244,10 +266,25 @@ class ClientProtocol(Protocol):
             return
         if self._engine.stalled and not self._replies.blocked:
             self._feed(b"")
-        if not (self._reading or self._engine.stalled or self.session.closing or self._replies.crowded):
+        if self._backlog and self._may_run():
+            self._run_backlog()
+        if not (self._reading or self._backlog) and self._may_run():
             self._start_reading()
         if not self._engine.stalled:
             self._serve_directly()
+
+    def _may_run(self) -> bool:
+        return not (self._engine.stalled or self.session.closing or self._replies.crowded)
+
+    def _run_backlog(self) -> None:
+        """Run one read's worth of the backlog. The rest runs in later iterations, so that other clients are served in between."""
+        chunk = bytes(self._backlog[:READ_CHUNK_BYTES])
+        del self._backlog[:READ_CHUNK_BYTES]
+        self._feed(chunk)
+        if self._backlog and self._may_run():
+            self._stop_reading()
+            if self._next_chunk is None or not self._next_chunk.active():
+                self._next_chunk = self.factory.clock.callLater(0, self.go_on)
 
     def _cut(self, reason: str) -> None:
         self.factory.cut += 1
@@ -274,17 +311,17 @@ class ClientProtocol(Protocol):
             "addr": self._addresses[0],
             "laddr": self._addresses[1],
             "fd": socket.fileno() if socket is not None else -1,
-            "qbuf": self._engine.buffered_bytes,
+            "qbuf": self.buffers[0],
             "oll": len(self._replies),
             "omem": self._replies.waiting_bytes,
-            "tot-mem": self._engine.buffered_bytes + self._replies.waiting_bytes,
+            "tot-mem": sum(self.buffers),
             "events": "r" if self._reading else "",
         }
 
     @property
     def buffers(self) -> tuple[int, int]:
         """How many bytes are held that the client has sent, and how many that it has yet to read."""
-        return self._engine.buffered_bytes, self._replies.waiting_bytes
+        return self._engine.buffered_bytes + len(self._backlog), self._replies.waiting_bytes
 
     def kill(self) -> None:
         """Close the connection at once."""
@@ -304,6 +341,7 @@ class ClientProtocol(Protocol):
 
         The client may read nothing of them for ``stall`` seconds; None for as many as usual.
         """
+        self._backlog.clear()
         if stall is not None:
             self._replies.hurry(stall)
         if self.session.channels:

@@ -11,6 +11,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
 from hypercache.limits import TLS_WRITE_BYTES
+from hypercache.net.reactor.twisted_internals import missing_tls_internals
 from hypercache.net.tls.errors import TLSRefusedError, explain, plain_text
 
 if TYPE_CHECKING:
@@ -21,11 +22,8 @@ _RECORD_BYTES: Final = 1 << 14
 _RECORD_OVERHEAD_BYTES: Final = 512
 
 
-class TLSTransport(TLSMemoryBIOProtocol):
-    """One connection: between its socket and the protocol that speaks over it.
-
-    What one read decrypts to reaches the protocol as one piece, however many records it was, and what the protocol writes at once
-    leaves at once: Twisted's own makes a read and a write of each record of 16 KiB, or waits for the next turn.
+class BasicTLSTransport(TLSMemoryBIOProtocol):
+    """One connection, between its socket and the protocol that speaks over it. It uses only Twisted's public interface.
 
     A protocol that is an `IHandshakeListener` bounds its handshake itself and says itself why it failed. For all others both is
     done here.
@@ -34,6 +32,8 @@ class TLSTransport(TLSMemoryBIOProtocol):
     factory: TLSFactory
     transport: Any
     _untouched = True
+    _is_established = False
+    _refusal: Failure | None = None
 
     def __init__(self, factory: TLSFactory, wrapped: Any, connect_wrapped: bool = True) -> None:
         super().__init__(factory, wrapped, connect_wrapped)
@@ -57,7 +57,7 @@ class TLSTransport(TLSMemoryBIOProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Take what was read from the socket."""
-        if self._handshakeDone:
+        if self._is_established:
             super().dataReceived(data)
             return
         if self._untouched:
@@ -67,31 +67,65 @@ class TLSTransport(TLSMemoryBIOProtocol):
                 self.refuse(plain)
                 return
         super().dataReceived(data)
-        if self._handshakeDone:
-            self.factory.handshakes.end(self)
-            if not self._lostTLSConnection:
-                # A peer that has begun to send early waits for the end of the handshake.
-                self._flushSendBIO()
+        if self._has_finished_handshake():
+            self._is_established = True
+            self._on_established()
+
+    def _has_finished_handshake(self) -> bool:
+        connection = self.getHandle()
+        return bool(connection.get_finished() and connection.get_peer_finished())
+
+    def _on_established(self) -> None:
+        self.factory.handshakes.end(self)
 
     def refuse(self, text: str) -> None:
         """End the connection at once, for a reason."""
-        self.failVerification(Failure(TLSRefusedError(text)))
+        self._refusal = Failure(TLSRefusedError(text))
+        self.failVerification(self._refusal)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         """Say why, where TLS has to do with it."""
         factory = self.factory
         factory.handshakes.end(self)
-        if factory.dialled and not self._handshakeDone and self._reason is None and not self._aborted:
-            self._reason = Failure(TLSRefusedError("it closed the connection during the TLS handshake; is its port one for TLS?"))
         if not self._attended:
-            text = explain(self._reason or reason)
+            text = explain(self._cause(reason))
             if text is not None:
                 factory.report(self.getPeer(), text)
         super().connectionLost(reason)
 
+    def _cause(self, reason: Failure) -> Failure:
+        """Return why the connection has ended, given why its socket has."""
+        return self._refusal or reason
+
+
+class TLSTransport(BasicTLSTransport):
+    """The same, optimized by overriding private methods of Twisted (`hypercache.net.reactor.twisted_internals` lists them).
+
+    What one read decrypts to reaches the protocol as one piece, however many records it was, and what the protocol writes at once
+    leaves at once: Twisted's own makes a read and a write of each record of 16 KiB, or waits for the next turn.
+    """
+
+    def _has_finished_handshake(self) -> bool:
+        return self._handshakeDone
+
+    def _on_established(self) -> None:
+        super()._on_established()
+        if not self._lostTLSConnection:
+            # A peer that has begun to send early waits for the end of the handshake.
+            self._flushSendBIO()
+
+    def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
+        """Name the likely cause if a server hangs up during the handshake."""
+        if self.factory.dialled and not self._handshakeDone and self._reason is None and not self._aborted:
+            self._reason = Failure(TLSRefusedError("it closed the connection during the TLS handshake; is its port one for TLS?"))
+        super().connectionLost(reason)
+
+    def _cause(self, reason: Failure) -> Failure:
+        return self._reason or reason
+
     def _flushReceiveBIO(self) -> None:
         """Hand over everything that has come, as one piece."""
-        connection = self._tlsConnection
+        connection = self.getHandle()
         pieces = []
         ended = False
         end = None
@@ -124,7 +158,7 @@ class TLSTransport(TLSMemoryBIOProtocol):
         """Encrypt and send, in steps that bound the memory which that takes."""
         if self._lostTLSConnection:
             return
-        connection = self._tlsConnection
+        connection = self.getHandle()
         size = len(data)
         view: Any = data if size <= _RECORD_BYTES else memoryview(data)
         done = 0
@@ -166,13 +200,13 @@ class Handshakes:
         self._clock = clock
         self._most = most
         self._seconds = seconds
-        self._open: OrderedDict[TLSTransport, Any] = OrderedDict()
+        self._open: OrderedDict[BasicTLSTransport, Any] = OrderedDict()
         self.dropped = 0
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def begin(self, transport: TLSTransport) -> None:
+    def begin(self, transport: BasicTLSTransport) -> None:
         """Watch over a connection that shakes hands."""
         self._open[transport] = self._clock.callLater(self._seconds, self._late, transport)
         if len(self._open) > self._most:
@@ -181,13 +215,13 @@ class Handshakes:
             self.dropped += 1
             oldest.refuse(f"more than {self._most} connections shake hands, and it is the oldest")
 
-    def end(self, transport: TLSTransport) -> None:
+    def end(self, transport: BasicTLSTransport) -> None:
         """Leave a connection alone."""
         timer = self._open.pop(transport, None)
         if timer is not None and timer.active():
             timer.cancel()
 
-    def _late(self, transport: TLSTransport) -> None:
+    def _late(self, transport: BasicTLSTransport) -> None:
         del self._open[transport]
         transport.refuse(f"it did not finish its TLS handshake within {self._seconds:g} s")
 
@@ -202,7 +236,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         report: is called with the peer's address and the reason where the TLS of one of those fails.
     """
 
-    protocol: type[TLSTransport] = TLSTransport
+    protocol: type[BasicTLSTransport] = TLSTransport
     noisy = False
 
     def __init__(
@@ -216,6 +250,8 @@ class TLSFactory(TLSMemoryBIOFactory):
         report: Callable[[Any, str], None],
     ) -> None:
         super().__init__(creator, dialled, wrapped, clock)
+        if missing_tls_internals():
+            self.protocol = BasicTLSTransport
         self.dialled = dialled
         self.handshakes = handshakes
         self.report = report

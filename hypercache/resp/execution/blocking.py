@@ -310,6 +310,9 @@ class Waiting:
                 waiter.missed[place] = kind
                 if not waiter.shared:
                     return
+            elif waiter.session.is_disconnected():
+                # Its connection is about to be closed, and what it took would be lost.
+                waiter.cancel()
             else:
                 waiter.trying = True
                 submit(waiter.session, waiter.request, partial(self._tried, place, waiter))

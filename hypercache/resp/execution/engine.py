@@ -83,6 +83,12 @@ class Engine(Executor):
         return self._awaited is not None and not self._awaited.answered
 
     @property
+    def blocked(self) -> bool:
+        """Whether the command that waits is a blocking command, which may wait without limit."""
+        run = self._awaited
+        return run is not None and not run.answered and (run.entries[0].blocks is not None or run.entries[0].name == "wait")
+
+    @property
     def behind(self) -> bool:
         """Whether something was read while commands waited."""
         return bool(self._unread)

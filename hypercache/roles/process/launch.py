@@ -20,7 +20,7 @@ from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import take_signals
 from hypercache.roles.process.systemd import ServiceManager
-from hypercache.roles.process.tuning import end_start, keep_free_memory, tune_garbage_collection
+from hypercache.roles.process.tuning import end_start, exit_after_failure, keep_free_memory, tune_garbage_collection
 
 if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
@@ -99,6 +99,7 @@ class Launch(Service):
         take_signals(self._reactor, self._reload)
         if self._role is not None:
             self._role.let_go = lambda: self._reactor.callLater(0, self._reactor.stop)
+            self._role.on_failure = lambda: exit_after_failure(self._reactor)
             self._role.startService()
             self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
         elif self._fault is not None:

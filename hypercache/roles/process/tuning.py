@@ -14,6 +14,7 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.core import COMPILED
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
+from hypercache.limits import FAILED_STOP_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -97,6 +98,14 @@ def end_start(reactor: Any, failure: Any) -> str:
     else:
         reactor.callWhenRunning(reactor.stop)
     return f"cannot start: {failure.getErrorMessage()}"
+
+
+def exit_after_failure(reactor: Any) -> None:
+    """Stop a process whose event loop has failed, with exit code 1, so that its supervisor restarts it."""
+    atexit.register(os._exit, 1)
+    reactor.callLater(FAILED_STOP_SECONDS, os._exit, 1)
+    reactor.stop()
+    _log.critical("the event loop has failed and all ports are closed; exiting")
 
 
 def log_of_scripts(level: int, text: str) -> None:

@@ -117,6 +117,7 @@ def _of_clients(server: ServerContext, limits: ClientLimits, handshakes: int) ->
     return [
         Parameter("maxclients", lambda: str(limits.max_clients), set_max_clients),
         _number("timeout", limits, "idle_timeout"),
+        _number("tcp-keepalive", limits, "tcp_keepalive"),
         Parameter("proto-max-bulk-len", lambda: str(limits.value_max), set_value_max),
         Parameter("client-query-buffer-limit", lambda: str(limits.query_buffer), set_query_buffer),
         Parameter("client-output-buffer-limit", output_limits, set_output_limits),

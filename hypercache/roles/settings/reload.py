@@ -23,6 +23,7 @@ PARAMETERS: Final = {
     "memory.samples": "maxmemory-samples",
     "resp.max_clients": "maxclients",
     "resp.idle_timeout": "timeout",
+    "resp.tcp_keepalive": "tcp-keepalive",
     "resp.password": "requirepass",
     "resp.value_max": "proto-max-bulk-len",
     "resp.query_buffer": "client-query-buffer-limit",

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
 import time
+from contextlib import closing
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.epollreactor import EPollReactor
 
 from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor import epoll as lean_module
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import SHARED_TURN_SECONDS, LeanReactor
 from tests.net.reactor.test_event_loop import ACT, Served
 from tests.resp.exchange import request
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
@@ -77,11 +81,49 @@ def test_a_command_that_python_runs_may_have_used_the_real_reactor(alone: Alone)
     assert alone.is_ended_by(lambda: alone.real.callLater(0, tuple), request("INFO"))
 
 
+def waits_of(lean: LeanReactor) -> list[float]:
+    """Return for how long each turn of two iterations may keep the thread while requests keep coming."""
+    waits: list[float] = []
+
+    def serve(seconds: float = 0.001, **_: object) -> tuple[()]:
+        waits.append(seconds)
+        lean.door.lively = seconds < LONG_SECONDS
+        return ()
+
+    door, lean.door = lean.door, SimpleNamespace(serve=serve)
+    lean.doRead()
+    lean.doRead()
+    lean.door = door
+    return waits
+
+
+def test_turns_are_long_if_the_real_reactor_has_nothing_else(alone: Alone) -> None:
+    assert waits_of(alone.lean) == [0.001, LONG_SECONDS] * 2
+
+
 @pytest.mark.parametrize("watch", ["addReader", "addWriter"])
-def test_it_is_short_where_the_real_reactor_has_sockets_of_its_own(alone: Alone, watch: str) -> None:
+def test_turns_are_short_if_the_real_reactor_has_sockets_of_its_own(alone: Alone, watch: str) -> None:
     with socket.socket() as other:
         getattr(alone.real, watch)(other)
-        assert alone.is_ended_by(tuple)
+        assert waits_of(alone.lean) == [0.001, SHARED_TURN_SECONDS]
+
+
+@pytest.mark.usefixtures("alone")
+def test_turns_are_short_on_asyncio_whose_timers_and_sockets_twisted_cannot_see() -> None:
+    with closing(asyncio.new_event_loop()) as loop:
+        lean = LeanReactor(AsyncioSelectorReactor(loop), alone=True)
+        assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
+        lean.end()
+
+
+@pytest.mark.usefixtures("alone")
+def test_turns_are_short_and_a_warning_is_logged_if_twisted_hides_its_own_readers(logged: Sequence[dict[str, Any]]) -> None:
+    real: Any = EPollReactor()
+    del real._internalReaders
+    lean = LeanReactor(real, alone=True)
+    assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
+    assert [event["names"] for event in logged] == ["reactor._internalReaders"]
+    lean.end()
 
 
 def test_the_real_reactor_has_its_turn_when_nothing_has_come_for_a_whole_one(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:

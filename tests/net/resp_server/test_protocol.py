@@ -392,7 +392,8 @@ def test_paused_clients_go_on_when_the_pause_ends_or_is_lifted() -> None:
         admin.dataReceived(request(b"CLIENT", b"PAUSE", b"1000", b"WRITE"))
         client.dataReceived(request(b"PING") + request(b"SET", b"k", b"v") + request(b"GET", b"k"))
         assert wire.value() == b"+PONG\r\n"
-        assert wire.producerState == "paused"
+        # Its close must be noticed meanwhile.
+        assert wire.producerState == "producing"
         for _ in range(10):
             clock.advance(0.02)
         assert wire.value() == b"+PONG\r\n"
