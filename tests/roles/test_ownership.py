@@ -26,13 +26,17 @@ def launch(directory: Path, *, daemon: bool = False) -> None:
             (directory / name).touch()
 
     settings = load_settings("", [f"node.data_dir={directory}"])
-    service = Launch(make, settings, lambda: settings, MemoryReactorClock(), {"nodaemon": not daemon, "uid": USER, "gid": USER})
+    service = Launch(make, settings, lambda: settings, MemoryReactorClock(), {"nodaemon": not daemon, "uid": USER, "gid": None})
     service.privilegedStartService()
     service._tell("")
 
 
 def owned_by_root(directory: Path) -> set[str]:
-    return {str(path.relative_to(directory)) for path in (directory, *directory.rglob("*")) if path.lstat().st_uid == 0}
+    return {
+        str(path.relative_to(directory))
+        for path in (directory, *directory.rglob("*"))
+        if 0 in (path.lstat().st_uid, path.lstat().st_gid)
+    }
 
 
 @pytest.mark.parametrize("daemon", [False, True])

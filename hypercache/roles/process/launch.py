@@ -63,8 +63,7 @@ class Launch(Service):
         self._fault: Failure | None = None
         self._owner: DataDirectoryOwner | None = None
         if twistd.get("uid") and os.geteuid() == 0:
-            gid = twistd.get("gid")
-            self._owner = DataDirectoryOwner(Path(settings.node.data_dir), twistd["uid"], -1 if gid is None else gid)
+            self._owner = DataDirectoryOwner(Path(settings.node.data_dir), twistd["uid"], twistd.get("gid"))
         if self._forks:
             with suppress(OSError):
                 self._terminal = os.dup(2)

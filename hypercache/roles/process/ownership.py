@@ -7,6 +7,7 @@ creates meanwhile belong to root, and must be given to the user that it runs as.
 from __future__ import annotations
 
 import os
+import pwd
 import stat
 from typing import TYPE_CHECKING, Final
 
@@ -22,9 +23,10 @@ _OWN_NAMES: Final = frozenset(("identity", "lock", "raft", "stores", "queue", "s
 class DataDirectoryOwner:
     """Gives a data directory to a user. Create it before the role, so that it knows which directories did not exist."""
 
-    def __init__(self, directory: Path, uid: int, gid: int) -> None:
+    def __init__(self, directory: Path, uid: int, gid: int | None) -> None:
         self._directory = directory = directory.absolute()
-        self._uid, self._gid = uid, gid
+        self._uid = uid
+        self._gid = pwd.getpwuid(uid).pw_gid if gid is None else gid  # as twistd chooses it
         self._missing = [path for path in (directory, *directory.parents) if not path.exists()]
 
     def transfer(self) -> None:
