@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any, Self
 from twisted.internet.defer import Deferred, DeferredList
 
 from hypercache.client.cluster import Cluster
-from hypercache.client.command_info import Rules, as_bytes, refusal_of
+from hypercache.client.command_info import CommandTable, as_bytes, unsupported_reason
 from hypercache.client.commands import Commands
-from hypercache.client.connector import Dialler, Greeting
+from hypercache.client.connector import Connector, Handshake
 from hypercache.client.dispatcher import Dispatcher
 from hypercache.client.near_cache import NearCache
-from hypercache.client.pool import Singles
+from hypercache.client.pool import ConnectionPool
 from hypercache.client.servers import parse_servers
 from hypercache.client.subscriptions import Handler, Subscriptions
-from hypercache.client.transactions import Batch, Transaction
+from hypercache.client.transactions import Transaction, TransactionRequest
 from hypercache.errors import CommandError, ConfigurationError, HyperCacheError
 from hypercache.limits import CLIENT_TIMEOUT_SECONDS
 
@@ -70,35 +70,35 @@ class Client(Commands):
         if reactor is None:
             from twisted.internet import reactor
         if timeout <= 0:
-            raise ConfigurationError(f"timeout = {timeout!r}: give the seconds that a request may take")
+            raise ConfigurationError(f"timeout = {timeout!r}: must be a positive number of seconds")
         parsed = parse_servers(*(servers or ("localhost",)))
-        greeting = Greeting(user or parsed.user or "", password or parsed.password or "", database or parsed.database or 0, name)
+        greeting = Handshake(user or parsed.user or "", password or parsed.password or "", database or parsed.database or 0, name)
         tls = None
         if parsed.is_secure or ca or certificate or key:
             # Imported lazily because the import is slow.
             from hypercache.client.tls import ClientTLS
 
             tls = ClientTLS(ca, certificate, key)
-        self._command_table = command_table = Rules()
+        self._command_table = command_table = CommandTable()
         rng = random.Random()
-        dialler = Dialler(reactor, greeting, tls, timeout / 4)
+        connector = Connector(reactor, greeting, tls, timeout / 4)
         self._near_cache = NearCache(near_cache) if near_cache > 0 else None
         tracks = self._near_cache is not None
         self._cluster = Cluster(
             parsed.addresses,
-            dialler,
+            connector,
             command_table,
             reactor,
             rng,
-            made=self._on_connect,
-            changed=self._on_cluster_change,
+            on_connect=self._on_connect,
+            on_change=self._on_cluster_change,
             tracks=tracks,
         )
-        self._pool = Singles(self._cluster, dialler, reactor, timeout, self._find_server)
+        self._pool = ConnectionPool(self._cluster, connector, reactor, timeout, self._find_server)
         self._dispatcher = Dispatcher(
             self._cluster, command_table, reactor, timeout, self._pool.run_at, repeat_writes=repeat_writes
         )
-        self._subscriptions = Subscriptions(lambda: dialler.open_first(self._cluster.doors), reactor, rng, timeout)
+        self._subscriptions = Subscriptions(lambda: connector.open_first(self._cluster.candidates), reactor, rng, timeout)
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
         """Run a command on the server that owns its keys.
@@ -120,8 +120,8 @@ class Client(Commands):
 
             Reads and idempotent writes are retried before they fail.
         """
-        info = self._command_table.by_spelling.get(arguments[0]) if arguments else None
-        if info is None or not info.is_plain:
+        info = self._command_table.by_name.get(arguments[0]) if arguments else None
+        if info is None or not info.is_simple:
             return self._execute_special(arguments)
         if self._near_cache is not None:
             return self._execute_cached(arguments)
@@ -183,14 +183,14 @@ class Client(Commands):
 
     def _execute_special(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
         if not arguments:
-            raise HyperCacheError("there is no command; write execute(NAME, ARGUMENT, …)")
+            raise HyperCacheError("no command given; use execute(NAME, ARGUMENT, …)")
         request = as_bytes(arguments)
-        if refusal := refusal_of(request):
+        if refusal := unsupported_reason(request):
             raise HyperCacheError(refusal)
         if not self._cluster.is_known:
             return Deferred.fromCoroutine(self._execute_when_known(arguments))
         info = self._command_table.find(request)
-        seconds = info.seconds_of(request)
+        seconds = info.blocking_seconds(request)
         if seconds is not None:
             waiting = Deferred.fromCoroutine(self._pool.run(request, info.slot_of(request), seconds, repeats=info.is_read))
             return waiting if self._near_cache is None or info.is_read else waiting.addBoth(self._invalidate_on_reply, (arguments,))
@@ -234,18 +234,18 @@ class Client(Commands):
             if info.flushes:
                 self._near_cache.clear()
             elif not info.is_read:
-                self._near_cache.forget(info.keys_of(request))
+                self._near_cache.invalidate(info.keys_of(request))
 
     def _on_connect(self, connection: Connection) -> None:
         if self._near_cache is not None:
-            connection.pushed = self._near_cache.hear
+            connection.on_push = self._near_cache.on_push
 
     def _on_cluster_change(self, is_lost: bool) -> None:
         if is_lost and self._near_cache is not None:
             self._near_cache.clear()
-        self._dispatcher.release()
+        self._dispatcher.dispatch_queued()
 
     def _run_transaction(self, commands: Sequence[tuple[Argument, ...]]) -> Deferred[Any]:
-        batch = Batch()
+        batch = TransactionRequest()
         batch.commands = commands
         return self._dispatcher.begin(batch, ("EXEC",))

@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
 from hypercache.client.link import Link
-from hypercache.client.servers import Address, shown
-from hypercache.client.topology import doors_in, slots_in
+from hypercache.client.servers import Address, display_address
+from hypercache.client.topology import parse_client_addresses, parse_slots
 from hypercache.errors import CommandError
 from hypercache.slots import SLOTS
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Iterator
 
-    from hypercache.client.command_info import Rules
+    from hypercache.client.command_info import CommandTable
     from hypercache.client.connection import Connection
-    from hypercache.client.connector import Dialler
+    from hypercache.client.connector import Connector
 
 _REFRESH_SECONDS: Final = 0.1
 _log = Logger()
@@ -36,53 +36,55 @@ class Cluster:
     def __init__(
         self,
         seeds: tuple[Address, ...],
-        dialler: Dialler,
-        command_table: Rules,
+        connector: Connector,
+        command_table: CommandTable,
         clock: Any,
         rng: random.Random,
         *,
-        made: Callable[[Connection], None],
+        on_connect: Callable[[Connection], None],
         # Called when routing may have changed. The argument is True if a connection was lost.
-        changed: Callable[[bool], None],
+        on_change: Callable[[bool], None],
         tracks: bool,
     ) -> None:
         self._seeds = seeds
-        self.doors = seeds  # candidates for the default server
+        self.candidates = seeds  # candidates for the default server
         self._last_failed: Address | None = None
-        self._dialler = dialler
+        self._connector = connector
         self._command_table = command_table
         self._clock = clock
         self._rng = rng
-        self._on_connect = made  # called with each new connection
-        self._on_change = changed
+        self._on_connect = on_connect  # called with each new connection
+        self._on_change = on_change
         self._tracks = tracks  # whether connections enable CLIENT TRACKING
         self._links: dict[Address, Link] = {}
         self._timer: Any = None
         self._last_refresh = clock.seconds() - _REFRESH_SECONDS
-        self.door = Link(seeds[0], self._open_default, clock, rng, self._on_link_change)  # link to the current default server
-        self.owners = [self.door] * SLOTS  # link to the primary of each slot
-        self.is_divided = False  # whether the slots are, or may soon be, spread over several servers
+        self.default_link = Link(
+            seeds[0], self._open_default, clock, rng, self._on_link_change
+        )  # link to the current default server
+        self.owners = [self.default_link] * SLOTS  # link to the primary of each slot
+        self.is_sharded = False  # whether the slots are, or may soon be, spread over several servers
         self.is_known = False  # whether a slot map has been received
 
     def links(self) -> Iterator[Link]:
         """Yield all links, including disconnected ones."""
-        yield self.door
+        yield self.default_link
         yield from self._links.values()
 
     def link_to(self, address: Address) -> Link:
         """Return the link to a server, creating it if necessary."""
-        if address == self.door.address:
-            return self.door
+        if address == self.default_link.address:
+            return self.default_link
         link = self._links.get(address)
         if link is None:
-            open_ = partial(self._dialler.open, address, tracks=self._tracks)
+            open_ = partial(self._connector.open, address, tracks=self._tracks)
             link = self._links[address] = Link(address, open_, self._clock, self._rng, self._on_link_change)
         return link
 
     def move(self, slot: int, address: Address) -> None:
         """Apply a MOVED redirect and schedule a refresh of the slot map."""
         self.owners[slot] = self.link_to(address)
-        self.is_divided = True
+        self.is_sharded = True
         self.refresh()
 
     def refresh(self) -> None:
@@ -100,27 +102,33 @@ class Cluster:
 
     def _open_default(self) -> Deferred[Connection]:
         # Try the server that just failed last.
-        return self._dialler.open_first(sorted(self.doors, key=lambda address: address == self._last_failed), tracks=self._tracks)
+        return self._connector.open_first(
+            sorted(self.candidates, key=lambda address: address == self._last_failed), tracks=self._tracks
+        )
 
     def _on_link_change(self, link: Link) -> None:
         if link.connection is not None:
             self._on_connect(link.connection)
-            if link is self.door:
+            if link is self.default_link:
                 self.refresh()
-        elif link is self.door:
+        elif link is self.default_link:
             self._last_failed = link.address
         else:
-            if link.fault is not None:
-                _log.debug("its keys are asked for through {door}: {fault}", door=shown(self.door.address), fault=link.fault)
+            if link.last_error is not None:
+                _log.debug(
+                    "routing an unreachable server's keys through {via}: {error}",
+                    via=display_address(self.default_link.address),
+                    error=link.last_error,
+                )
             self.refresh()
         self._on_change(link.connection is None)
 
     def _query_topology(self) -> None:
         self._timer = None
-        connection = self.door.connection
+        connection = self.default_link.connection
         if connection is None:
             # The refresh is repeated once the link is connected.
-            self.door.want()
+            self.default_link.ensure_connected()
             return
         self._last_refresh = self._clock.seconds()
         requests = [connection.request("CLUSTER", "SLOTS"), connection.request("HYPERCACHE.NODE", "LIST")]
@@ -131,21 +139,21 @@ class Cluster:
     def _apply_topology(self, outcomes: Any) -> None:
         """Update the slot map, the server list and the command table from the replies to `_query_topology`."""
         (is_cluster, slots), (is_hypercache, nodes), *command_outcomes = outcomes
-        source = self.door.address
+        source = self.default_link.address
         if not is_cluster and (not slots.check(CommandError) or slots.value.line.startswith("LOADING")):
             # The connection was lost or the server is still loading: retry.
             self.refresh()
             return
-        owners = slots_in(slots, source) if is_cluster else [source]
-        links = {address: self.door if address is None else self.link_to(address) for address in dict.fromkeys(owners)}
-        self.is_divided = set(links.values()) != {self.door}
-        self.owners = [links[address] for address in owners] if self.is_divided else [self.door] * SLOTS
+        owners = parse_slots(slots, source) if is_cluster else [source]
+        links = {address: self.default_link if address is None else self.link_to(address) for address in dict.fromkeys(owners)}
+        self.is_sharded = set(links.values()) != {self.default_link}
+        self.owners = [links[address] for address in owners] if self.is_sharded else [self.default_link] * SLOTS
         for succeeded, commands in command_outcomes:
-            self._command_table.learn(commands if succeeded else ())
+            self._command_table.load(commands if succeeded else ())
         self.is_known = True
-        if self.is_divided:
-            others = doors_in(nodes) if is_hypercache else [address for address in links if address is not None]
-            self.doors = tuple(dict.fromkeys((*self._seeds, *others)))
+        if self.is_sharded:
+            others = parse_client_addresses(nodes) if is_hypercache else [address for address in links if address is not None]
+            self.candidates = tuple(dict.fromkeys((*self._seeds, *others)))
         for address, link in list(self._links.items()):
             if link not in links.values() and (link.connection is None or link.connection.is_idle):
                 del self._links[address]

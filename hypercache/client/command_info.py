@@ -25,8 +25,8 @@ _FALLBACK: Final = (
 """Fallback entries for servers without COMMAND, such as some proxies."""
 
 _SHARED: Final = "would change a connection that all requests of this client share"
-_SUBSCRIBE: Final = "is for the client's own: client.subscribe, client.psubscribe"
-_TRANSACTION: Final = "is for the client's own: async with client.transaction(...)"
+_SUBSCRIBE: Final = "cannot be sent directly; use client.subscribe or client.psubscribe"
+_TRANSACTION: Final = "cannot be sent directly; use async with client.transaction(...)"
 _UNSUPPORTED: Final = {
     "select": f"{_SHARED}: Client(..., database=...)",
     **dict.fromkeys(("auth", "hello"), f"{_SHARED}: Client(..., user=..., password=...)"),
@@ -38,7 +38,7 @@ _UNSUPPORTED: Final = {
 }
 
 
-class Rule(msgspec.Struct, frozen=True):
+class CommandInfo(msgspec.Struct, frozen=True):
     """Metadata of one command or subcommand."""
 
     name: str  # lower case; ``client|kill`` for a subcommand
@@ -46,9 +46,9 @@ class Rule(msgspec.Struct, frozen=True):
     specs: tuple[dict[bytes, Any], ...] = ()  # key specifications from COMMAND, for commands with movable keys
     is_read: bool = False  # whether the command is read-only
     waits: bool = False  # whether the command may block
-    subcommands: dict[bytes, Rule] = {}  # by name, without the container's prefix
+    subcommands: dict[bytes, CommandInfo] = {}  # by name, without the container's prefix
     key: int = 0  # index of the only key; 0 if the keys must be searched for
-    is_plain: bool = False  # whether routing needs nothing but that key
+    is_simple: bool = False  # whether routing needs nothing but that key
 
     @property
     def flushes(self) -> bool:
@@ -68,13 +68,13 @@ class Rule(msgspec.Struct, frozen=True):
         slots = {slot_of(key) for key in self.keys_of(request)}
         return slots.pop() if len(slots) == 1 else -1
 
-    def may_repeat(self, request: Sequence[bytes], *, writes: bool) -> bool:
+    def is_retryable(self, request: Sequence[bytes], *, writes: bool) -> bool:
         """Return whether a request is safe to retry. ``writes`` includes idempotent writes."""
         if self.is_read or not writes or self.name not in _IDEMPOTENT:
             return self.is_read
         return self.name != "set" or _CONDITIONS.isdisjoint(argument.upper() for argument in request[3:])
 
-    def seconds_of(self, request: Sequence[bytes]) -> float | None:
+    def blocking_seconds(self, request: Sequence[bytes]) -> float | None:
         """Return how many seconds a request may block: 0 for no limit, None if it does not block."""
         if not self.waits:
             return None
@@ -95,26 +95,26 @@ class Rule(msgspec.Struct, frozen=True):
             return None
 
 
-_UNKNOWN: Final = Rule("", (1, 1, 1))
+_UNKNOWN: Final = CommandInfo("", (1, 1, 1))
 """An unknown command is treated as a write whose first argument is the key."""
 
 
-class Rules:
+class CommandTable:
     """Metadata of all commands, from the server's COMMAND reply."""
 
     def __init__(self) -> None:
-        self.by_spelling: dict[Argument, Rule] = {}  # by name in lower and upper case, as str and as bytes
+        self.by_name: dict[Argument, CommandInfo] = {}  # by name in lower and upper case, as str and as bytes
 
-    def learn(self, entries: Iterable[Any]) -> None:
+    def load(self, entries: Iterable[Any]) -> None:
         """Load the reply to COMMAND."""
         for entry in (*_FALLBACK, *entries):
             info = _parse_entry(entry)
             for spelling in (info.name, info.name.upper(), info.name.encode(), info.name.upper().encode()):
-                self.by_spelling[spelling] = info
+                self.by_name[spelling] = info
 
-    def find(self, request: Sequence[bytes]) -> Rule:
+    def find(self, request: Sequence[bytes]) -> CommandInfo:
         """Return the metadata for a request. The command name is case-insensitive."""
-        info = self.by_spelling.get(request[0]) or self.by_spelling.get(request[0].lower(), _UNKNOWN)
+        info = self.by_name.get(request[0]) or self.by_name.get(request[0].lower(), _UNKNOWN)
         return info.subcommands.get(request[1].lower(), info) if info.subcommands and len(request) > 1 else info
 
 
@@ -123,14 +123,14 @@ def as_bytes(arguments: Sequence[Argument]) -> list[bytes]:
     return [each if isinstance(each, bytes) else str(each).encode() for each in arguments]
 
 
-def refusal_of(request: Sequence[bytes]) -> str:
+def unsupported_reason(request: Sequence[bytes]) -> str:
     """Return an error message if the command is not allowed on a shared connection, otherwise an empty string."""
     name, *rest = (argument.decode("utf-8", "replace").lower() for argument in request[:2])
     reason = _UNSUPPORTED.get(name) or _UNSUPPORTED.get("|".join((name, *rest)))
     return f"{name.upper()} {reason}" if reason else ""
 
 
-def _parse_entry(entry: Any) -> Rule:
+def _parse_entry(entry: Any) -> CommandInfo:
     """Parse one entry of the COMMAND reply."""
     raw_name, _, flags, first, last, step, *more = entry
     name = raw_name.decode().lower()
@@ -139,7 +139,7 @@ def _parse_entry(entry: Any) -> Rule:
     _, _, specs, subcommands = more if len(more) == 4 else ((), (), (), ())
     waits = b"blocking" in flags or name in {"wait", "waitaof"}
     key = first if first == last and not movable else 0
-    return Rule(
+    return CommandInfo(
         name,
         (0, 0, 0) if movable else (first, last, step),
         tuple(specs) if movable else (),

@@ -28,18 +28,18 @@ _NEVER: Final = 1 << 62
 class Request(Deferred[Any]):
     """An in-flight command, as a Deferred that fires with the reply."""
 
-    born = _NEVER  # the tick at which the request was created; used by `Connection.expire`
+    created_tick = _NEVER  # the tick at which the request was created; used by `Connection.expire`
 
-    def refuse(self, error: CommandError) -> None:
+    def on_error_reply(self, error: CommandError) -> None:
         """Handle an error reply."""
         self.errback(error)
 
-    def lose(self, error: LinkLostError) -> None:
+    def on_connection_lost(self, error: LinkLostError) -> None:
         """Handle the loss of the connection before the reply arrived."""
         self.errback(error)
 
 
-class Unheeded(Request):
+class IgnoredRequest(Request):
     """A request whose reply is discarded."""
 
     called = True
@@ -47,14 +47,14 @@ class Unheeded(Request):
     def callback(self, result: Any) -> None:
         """Discard the reply."""
 
-    def refuse(self, error: CommandError) -> None:
+    def on_error_reply(self, error: CommandError) -> None:
         """Discard the error."""
 
-    def lose(self, error: LinkLostError) -> None:
+    def on_connection_lost(self, error: LinkLostError) -> None:
         """Ignore the loss."""
 
 
-_ABANDONED: Final = Unheeded()
+_ABANDONED: Final = IgnoredRequest()
 
 
 class Connection(Protocol):
@@ -74,12 +74,12 @@ class Connection(Protocol):
         self._outgoing: list[bytes] = []
         self._closing: Deferred[None] | None = None
         self.address: Address = "", 0  # the address that was dialled
-        self.silence = 0  # consecutive ticks with pending requests but no data received
+        self.silent_ticks = 0  # consecutive ticks with pending requests but no data received
         # Schedules a call for the end of this reactor iteration, so that its requests are sent in one write.
-        self.soon: Callable[[Callable[[], None]], object] = _call_now
+        self.call_soon: Callable[[Callable[[], None]], object] = _call_now
         self.explain: Callable[[Failure], str] = Failure.getErrorMessage  # formats the reason for a lost connection
         # Called with RESP3 push messages: pub/sub messages and key invalidations.
-        self.pushed: Callable[[list[Any]], None] = lambda _: None
+        self.on_push: Callable[[list[Any]], None] = lambda _: None
         # Called on disconnect, before pending requests fail, so that their retries pick another connection.
         self.lost: Callable[[LinkLostError], None] = lambda _: None
 
@@ -94,7 +94,7 @@ class Connection(Protocol):
     @property
     def is_idle(self) -> bool:
         """Whether the connection can be closed without loss: no request is pending, or the server is unresponsive."""
-        return not self._pending or self.silence > 1
+        return not self._pending or self.silent_ticks > 1
 
     def connectionMade(self) -> None:
         """Start accepting requests."""
@@ -122,10 +122,10 @@ class Connection(Protocol):
         """
         pending = self._pending
         if not self._is_open:
-            request.lose(LinkLostError("there is no connection"))
+            request.on_connection_lost(LinkLostError("there is no connection"))
             return
         if len(pending) >= CLIENT_REQUESTS_MAX_COUNT:
-            request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests wait for their replies already"))
+            request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests are already waiting for replies"))
             return
         if self._is_paused:
             self._unread_bytes += len(packed)
@@ -138,7 +138,7 @@ class Connection(Protocol):
         pending.append(request)
         self._outgoing.append(packed)
         if not self._is_reading and len(self._outgoing) == 1:
-            self.soon(self._flush)
+            self.call_soon(self._flush)
 
     def dataReceived(self, data: bytes) -> None:
         """Deliver complete replies, then flush the requests that their callbacks issued."""
@@ -163,11 +163,11 @@ class Connection(Protocol):
                 return
             kind = type(reply)
             if kind is hiredis.PushNotification:
-                self.pushed(reply)
+                self.on_push(reply)
             elif self._pending:
                 request = self._pending.popleft()
                 if kind is CommandError:
-                    request.refuse(reply)
+                    request.on_error_reply(reply)
                 else:
                     request.callback(reply)
 
@@ -179,9 +179,9 @@ class Connection(Protocol):
     def expire(self, tick: int, error: Callable[[], Exception]) -> None:
         """Count one tick, and fail the requests created at or before ``tick``. Their replies will be discarded."""
         pending = self._pending
-        self.silence = self.silence + 1 if pending and not self._has_received else 0
+        self.silent_ticks = self.silent_ticks + 1 if pending and not self._has_received else 0
         self._has_received = False
-        expired = [(index, request) for index, request in enumerate(pending) if request.born <= tick]
+        expired = [(index, request) for index, request in enumerate(pending) if request.created_tick <= tick]
         for index, _ in expired:
             pending[index] = _ABANDONED
         for _, request in expired:
@@ -224,7 +224,7 @@ class Connection(Protocol):
         self.lost(error)
         pending, self._pending = self._pending, deque()
         for request in pending:
-            request.lose(error)
+            request.on_connection_lost(error)
 
 
 def _call_now(function: Callable[[], None]) -> None:

@@ -15,7 +15,7 @@ from twisted.internet.error import ConnectError
 from twisted.internet.protocol import Factory
 
 from hypercache.client.connection import Connection
-from hypercache.client.servers import Address, shown
+from hypercache.client.servers import Address, display_address
 from hypercache.errors import CommandError, LinkLostError, UnreachableError
 from hypercache.net.reactor.direct_send import direct
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 
-class Greeting(msgspec.Struct, frozen=True):
+class Handshake(msgspec.Struct, frozen=True):
     """Parameters of the handshake that starts each connection."""
 
     user: str = ""  # empty for the default user
@@ -50,10 +50,10 @@ class Greeting(msgspec.Struct, frozen=True):
         return requests
 
 
-class Dialler:
+class Connector:
     """Opens connections. ``timeout`` limits connecting plus the handshake, in seconds. ``tls`` is None for plain TCP."""
 
-    def __init__(self, reactor: Any, greeting: Greeting, tls: ClientTLS | None, timeout: float) -> None:
+    def __init__(self, reactor: Any, greeting: Handshake, tls: ClientTLS | None, timeout: float) -> None:
         self._reactor = direct(reactor)
         self._greeting = greeting
         self._tls = tls
@@ -87,7 +87,7 @@ class Dialler:
     async def _open(self, address: Address, *, tracks: bool) -> Connection:
         connection = Connection()
         connection.address = address
-        connection.soon = partial(self._reactor.callLater, 0)
+        connection.call_soon = partial(self._reactor.callLater, 0)
         if self._tls is not None:
             connection.explain = self._tls.explain
         last_error: Exception | None = None
@@ -99,14 +99,14 @@ class Dialler:
                 except ConnectError as error:
                     last_error = error
             else:
-                raise UnreachableError(f"{shown(address)}: {last_error}")
+                raise UnreachableError(f"{display_address(address)}: {last_error}")
         except OSError as error:
-            raise UnreachableError(f"{shown(address)}: {error}") from None
+            raise UnreachableError(f"{display_address(address)}: {error}") from None
         _configure_keepalive(connection.transport)
         try:
             await all_of(connection.request(*each) for each in self._greeting.requests(tracks=tracks))
         except LinkLostError as error:
-            raise UnreachableError(f"{shown(address)}: {error}") from None
+            raise UnreachableError(f"{display_address(address)}: {error}") from None
         except BaseException:
             connection.close()
             raise
@@ -155,4 +155,4 @@ def _configure_keepalive(transport: Any) -> None:
 
 
 def _on_timeout(address: Address, _: object, timeout: float) -> Any:
-    raise UnreachableError(f"{shown(address)}: there was no answer within {timeout:g} s")
+    raise UnreachableError(f"{display_address(address)}: no reply within {timeout:g} s")

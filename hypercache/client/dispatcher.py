@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from hypercache.client.command_info import Rules, as_bytes
+from hypercache.client.command_info import CommandTable, as_bytes
 from hypercache.client.connection import Argument, Connection, Request, pack
-from hypercache.client.topology import redirection_in
+from hypercache.client.topology import parse_redirect
 from hypercache.errors import BusyError, CommandError, DeadlineError, LinkLostError, UnreachableError
 from hypercache.limits import CLIENT_REQUESTS_MAX_COUNT, CLIENT_RETRY_FIRST_SECONDS, CLIENT_RETRY_MAX_SECONDS
 from hypercache.slots import slot_of
@@ -25,17 +25,17 @@ _TICKS: Final = 10
 """Ticks per timeout. Requests are timed in ticks because reading the clock costs more than hashing the key."""
 _SILENT_TICKS: Final = 5
 _IMMEDIATE_REDIRECTS: Final = 4
-LATER: Final = ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN")
+RETRYABLE_ERRORS: Final = ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN")
 """Errors that mean the command did not run and may succeed shortly."""
 
 
-class Routed(Request):
+class RoutedRequest(Request):
     """A request that follows redirects and retries until it times out."""
 
     dispatcher: Dispatcher
     arguments: tuple[Argument, ...]
     attempts = 0  # number of redirects and retryable errors so far
-    refusal: CommandError | None = None  # the last redirect or retryable error
+    last_error: CommandError | None = None  # the last redirect or retryable error
 
     @property
     def name(self) -> str:
@@ -46,28 +46,28 @@ class Routed(Request):
     def slot(self) -> int:
         """Return the slot of the keys, or -1 if there is no single slot."""
         request = as_bytes(self.arguments)
-        return self.dispatcher.rules.find(request).slot_of(request)
+        return self.dispatcher.command_table.find(request).slot_of(request)
 
-    def may_repeat(self) -> bool:
+    def is_retryable(self) -> bool:
         """Return whether the request is safe to retry even though it may have run."""
         request = as_bytes(self.arguments)
-        return self.dispatcher.rules.find(request).may_repeat(request, writes=self.dispatcher.repeat_writes)
+        return self.dispatcher.command_table.find(request).is_retryable(request, writes=self.dispatcher.repeat_writes)
 
-    def go(self, connection: Connection) -> None:
+    def send_on(self, connection: Connection) -> None:
         """Send the request on a connection."""
         connection.send(self, pack(self.arguments))
 
-    def refuse(self, error: CommandError) -> None:
+    def on_error_reply(self, error: CommandError) -> None:
         """Follow a redirect or retry; fail on any other error."""
-        if not self.dispatcher.follow(self, error):
+        if not self.dispatcher.handle_redirect(self, error):
             self.errback(error)
 
-    def lose(self, error: LinkLostError) -> None:
+    def on_connection_lost(self, error: LinkLostError) -> None:
         """Retry if that is safe, otherwise fail."""
         if self.called:
             return
-        if self.may_repeat():
-            self.dispatcher.hold(self, 0.0)
+        if self.is_retryable():
+            self.dispatcher.retry_later(self, 0.0)
         else:
             self.errback(LinkLostError(f"{error}; whether {self.name} ran is unknown"))
 
@@ -78,20 +78,20 @@ class Dispatcher:
     def __init__(
         self,
         cluster: Cluster,
-        command_table: Rules,
+        command_table: CommandTable,
         clock: Any,
         timeout: float,
-        run_at: Callable[[Address, Routed], Coroutine[Deferred[Any], Any, Any]],
+        run_at: Callable[[Address, RoutedRequest], Coroutine[Deferred[Any], Any, Any]],
         *,
         repeat_writes: bool,
     ) -> None:
-        self.rules = command_table
+        self.command_table = command_table
         self.repeat_writes = repeat_writes  # whether idempotent writes are retried
         self._cluster = cluster
         self._clock = clock
         self._timeout = timeout  # seconds per request, including retries
         self._run_at = run_at  # runs a request on the target of an ASK redirect
-        self._queued: deque[Routed] = deque()
+        self._queued: deque[RoutedRequest] = deque()
         self._tick = 0
         self._ticker: Any = None
         self._retry_timer: Any = None
@@ -99,19 +99,19 @@ class Dispatcher:
 
     def submit(self, arguments: tuple[Argument, ...]) -> Deferred[Any]:
         """Send a non-blocking command on a shared connection."""
-        request = Routed()
+        request = RoutedRequest()
         request.dispatcher = self
         request.arguments = arguments
-        request.born = self._tick
+        request.created_tick = self._tick
         if self._ticker is None:
             self._start_ticker()
             if self._is_closed:
                 request.errback(_closed_error())
                 return request
         cluster = self._cluster
-        link = cluster.door
-        if cluster.is_divided:
-            info = self.rules.by_spelling.get(arguments[0])
+        link = cluster.default_link
+        if cluster.is_sharded:
+            info = self.command_table.by_name.get(arguments[0])
             if info is not None and info.key and info.key < len(arguments):
                 key = arguments[info.key]
                 link = cluster.owners[slot_of(key if type(key) is bytes else str(key).encode())]
@@ -124,16 +124,16 @@ class Dispatcher:
             self.dispatch(request)
         return request
 
-    def begin(self, request: Routed, arguments: tuple[Argument, ...]) -> Deferred[Any]:
+    def begin(self, request: RoutedRequest, arguments: tuple[Argument, ...]) -> Deferred[Any]:
         """Send a request of a `RoutedRequest` subclass, such as a transaction."""
         request.dispatcher = self
         request.arguments = arguments
-        request.born = self._tick
+        request.created_tick = self._tick
         self._start_ticker()
         self.dispatch(request)
         return request
 
-    def dispatch(self, request: Routed) -> None:
+    def dispatch(self, request: RoutedRequest) -> None:
         """Send a request to a reachable server, or queue it until there is one."""
         if request.called:
             return
@@ -141,50 +141,50 @@ class Dispatcher:
             request.errback(_closed_error())
             return
         cluster = self._cluster
-        default_link = cluster.door
-        slot = request.slot() if cluster.is_divided else -1
+        default_link = cluster.default_link
+        slot = request.slot() if cluster.is_sharded else -1
         for link in (cluster.owners[slot], default_link) if slot >= 0 else (default_link,):
-            link.want()
+            link.ensure_connected()
             if link.connection is not None and cluster.is_known:
-                request.go(link.connection)
+                request.send_on(link.connection)
                 return
-            if link.fault is None:
+            if link.last_error is None:
                 # The link is still connecting: wait for it.
                 break
         if self._should_fail_fast(default_link):
-            assert default_link.fault is not None
-            request.errback(default_link.fault)
+            assert default_link.last_error is not None
+            request.errback(default_link.last_error)
         elif len(self._queued) >= CLIENT_REQUESTS_MAX_COUNT:
-            request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests wait for a server already"))
+            request.errback(BusyError(f"{CLIENT_REQUESTS_MAX_COUNT:,} requests are already waiting for a server"))
         else:
             self._queued.append(request)
 
-    def hold(self, request: Routed, delay: float) -> None:
+    def retry_later(self, request: RoutedRequest, delay: float) -> None:
         """Queue a request and retry it after ``delay`` seconds."""
         self._queued.append(request)
         if self._retry_timer is None and not self._is_closed:
-            self._retry_timer = self._clock.callLater(delay, self.release)
+            self._retry_timer = self._clock.callLater(delay, self.dispatch_queued)
 
-    def follow(self, request: Routed, error: CommandError) -> bool:
+    def handle_redirect(self, request: RoutedRequest, error: CommandError) -> bool:
         """Handle a redirect or a retryable error. Return False for any other error."""
         kind = error.line.partition(" ")[0]
-        if kind not in {"MOVED", "ASK", *LATER} or request.called:
+        if kind not in {"MOVED", "ASK", *RETRYABLE_ERRORS} or request.called:
             return False
-        request.refusal = error
+        request.last_error = error
         request.attempts += 1
         delay = 0.0
-        if kind in LATER or request.attempts > _IMMEDIATE_REDIRECTS:
+        if kind in RETRYABLE_ERRORS or request.attempts > _IMMEDIATE_REDIRECTS:
             self._cluster.refresh()
             delay = min(CLIENT_RETRY_MAX_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2 ** min(request.attempts, 10))
-        if kind in LATER:
-            self.hold(request, delay)
+        if kind in RETRYABLE_ERRORS:
+            self.retry_later(request, delay)
             return True
-        slot, address = redirection_in(error.line, self._cluster.door.address)
+        slot, address = parse_redirect(error.line, self._cluster.default_link.address)
         if kind == "ASK":
             Deferred.fromCoroutine(self._run_at(address, request)).addCallbacks(request.callback, request.errback)
             return True
         self._cluster.move(slot, address)
-        self.hold(request, delay)
+        self.retry_later(request, delay)
         return True
 
     async def finish(self) -> None:
@@ -205,12 +205,12 @@ class Dispatcher:
 
     def _should_fail_fast(self, default_link: Link) -> bool:
         """Return whether requests should fail now instead of waiting for a server."""
-        if not default_link.rests:
+        if not default_link.is_backing_off:
             return False
         timed_out = self._clock.seconds() - default_link.down_since > self._timeout
-        return isinstance(default_link.fault, CommandError) or not default_link.was_made or timed_out
+        return isinstance(default_link.last_error, CommandError) or not default_link.has_connected or timed_out
 
-    def release(self) -> None:
+    def dispatch_queued(self) -> None:
         """Dispatch the queued requests in order."""
         if self._retry_timer is not None and self._retry_timer.active():
             self._retry_timer.cancel()
@@ -236,18 +236,18 @@ class Dispatcher:
                 continue
             connection.expire(expired_tick, self._timeout_error)
             has_pending = has_pending or len(connection) > 0
-            if connection.silence == _SILENT_TICKS:
+            if connection.silent_ticks == _SILENT_TICKS:
                 # Other servers may already know that this one has failed.
                 self._cluster.refresh()
-            elif connection.silence > _TICKS:
+            elif connection.silent_ticks > _TICKS:
                 connection.close()
-        self._fail_queued(lambda request: request.born <= expired_tick, self._unreachable_error)
+        self._fail_queued(lambda request: request.created_tick <= expired_tick, self._unreachable_error)
         if has_pending or self._queued:
             self._start_ticker()
 
-    def _fail_queued(self, predicate: Callable[[Routed], bool], error: Callable[[Routed], Exception]) -> None:
+    def _fail_queued(self, predicate: Callable[[RoutedRequest], bool], error: Callable[[RoutedRequest], Exception]) -> None:
         queued, self._queued = self._queued, deque()
-        failed: list[Routed] = []
+        failed: list[RoutedRequest] = []
         for request in queued:
             (failed if predicate(request) else self._queued).append(request)
         for request in failed:
@@ -255,10 +255,10 @@ class Dispatcher:
                 request.errback(error(request))
 
     def _timeout_error(self) -> DeadlineError:
-        return DeadlineError(f"no answer came within {self._timeout:g} s; whether the command ran is unknown")
+        return DeadlineError(f"no reply within {self._timeout:g} s; whether the command ran is unknown")
 
-    def _unreachable_error(self, request: Routed) -> Exception:
-        cause = request.refusal or self._cluster.door.fault
+    def _unreachable_error(self, request: RoutedRequest) -> Exception:
+        cause = request.last_error or self._cluster.default_link.last_error
         return UnreachableError(f"{request.name} found no server within {self._timeout:g} s{f': {cause}' if cause else ''}")
 
 

@@ -40,17 +40,17 @@ class Link:
         self._failures = 0
         self._connected_at = 0.0
         self._retry_at = 0.0
-        self.was_made = False
+        self.has_connected = False
         self.down_since = clock.seconds()  # clock time of the last disconnect
         self.connection: Connection | None = None  # None while disconnected
-        self.fault: Exception | None = None  # error of the last connection attempt, if it failed
+        self.last_error: Exception | None = None  # error of the last connection attempt, if it failed
 
     @property
-    def rests(self) -> bool:
+    def is_backing_off(self) -> bool:
         """Whether the last attempt failed and no new one is in progress."""
-        return self.fault is not None and self._attempt is None
+        return self.last_error is not None and self._attempt is None
 
-    def want(self) -> None:
+    def ensure_connected(self) -> None:
         """Start connecting, unless the link is connected or already trying."""
         if self.connection is not None or self._attempt is not None or self._timer is not None:
             return
@@ -78,9 +78,9 @@ class Link:
     def _on_connect(self, connection: Connection) -> None:
         self._attempt = None
         self._connected_at = self._clock.seconds()
-        self.connection, self.fault = connection, None
+        self.connection, self.last_error = connection, None
         self.address = connection.address
-        self.was_made = True
+        self.has_connected = True
         connection.lost = self._on_disconnect
         self._on_change(self)
 
@@ -89,7 +89,7 @@ class Link:
         if failure.check(CancelledError):
             return
         assert isinstance(failure.value, Exception)
-        self.fault = failure.value
+        self.last_error = failure.value
         self._failures += 1
         self._back_off()
         self._on_change(self)

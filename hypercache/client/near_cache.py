@@ -52,7 +52,7 @@ class NearCache:
 
         return fetch().addBoth(store)
 
-    def forget(self, keys: Iterable[bytes]) -> None:
+    def invalidate(self, keys: Iterable[bytes]) -> None:
         """Drop keys that may have changed."""
         for key in keys:
             self._values.pop(key, None)
@@ -63,10 +63,10 @@ class NearCache:
         self._values.clear()
         self._in_flight.clear()
 
-    def hear(self, message: list[Any]) -> None:
+    def on_push(self, message: list[Any]) -> None:
         """Handle a push message from the server."""
         if message[0] == b"invalidate":
             if message[1] is None:
                 self.clear()
             else:
-                self.forget(message[1])
+                self.invalidate(message[1])

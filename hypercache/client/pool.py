@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
-from hypercache.client.dispatcher import LATER, Routed
-from hypercache.client.topology import redirection_in
+from hypercache.client.dispatcher import RETRYABLE_ERRORS, RoutedRequest
+from hypercache.client.topology import parse_redirect
 from hypercache.errors import BusyError, CommandError, DeadlineError, LinkLostError, UnreachableError
 from hypercache.limits import (
     CLIENT_RETRY_FIRST_SECONDS,
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
     from hypercache.client.cluster import Cluster
     from hypercache.client.connection import Connection
-    from hypercache.client.connector import Dialler
+    from hypercache.client.connector import Connector
     from hypercache.client.servers import Address
 
 
-class Singles:
+class ConnectionPool:
     """Lends out connections for exclusive use, and keeps some idle ones for reuse.
 
     ``timeout`` limits, in seconds, both finding a server and waiting for a reply; the time for which a command blocks is added.
@@ -35,10 +35,10 @@ class Singles:
     """
 
     def __init__(
-        self, cluster: Cluster, dialler: Dialler, clock: Any, timeout: float, found: Callable[[], Awaitable[object]]
+        self, cluster: Cluster, connector: Connector, clock: Any, timeout: float, found: Callable[[], Awaitable[object]]
     ) -> None:
         self._cluster = cluster
-        self._dialler = dialler
+        self._connector = connector
         self._clock = clock
         self._timeout = timeout
         self._wait_for_server = found
@@ -48,17 +48,17 @@ class Singles:
     async def run(self, request: list[bytes], slot: int, seconds: float, *, repeats: bool) -> Any:
         """Run a blocking command. The arguments are as for `begin`."""
         connection, reply = await self.begin(request, slot, seconds, repeats=repeats)
-        self.give_back(connection)
+        self.release(connection)
         return reply
 
-    async def run_at(self, address: Address, request: Routed) -> Any:
+    async def run_at(self, address: Address, request: RoutedRequest) -> Any:
         """Run a command on the server that is importing its slot (``-ASK``)."""
         connection = await self._acquire(address)
         try:
             connection.request("ASKING").addErrback(lambda _: None)
-            return await self.in_time(connection.request(*request.arguments))
+            return await self.with_timeout(connection.request(*request.arguments))
         finally:
-            self.give_back(connection)
+            self.release(connection)
 
     async def begin(
         self, request: list[bytes], slot: int, seconds: float | None = None, *, repeats: bool = True
@@ -76,15 +76,15 @@ class Singles:
                 connection = await self._acquire(await self._address_for(slot))
                 try:
                     sent = connection.request(*request)
-                    return connection, await (sent if seconds == 0 else self.in_time(sent, seconds or 0.0))
+                    return connection, await (sent if seconds == 0 else self.with_timeout(sent, seconds or 0.0))
                 except BaseException:
-                    self.give_back(connection)
+                    self.release(connection)
                     raise
             except CommandError as error:
                 kind = error.line.partition(" ")[0]
                 if kind == "MOVED":
-                    self._cluster.move(*redirection_in(error.line, self._cluster.door.address))
-                elif kind not in {"ASK", *LATER}:
+                    self._cluster.move(*parse_redirect(error.line, self._cluster.default_link.address))
+                elif kind not in {"ASK", *RETRYABLE_ERRORS}:
                     raise
                 last_error = error
             except UnreachableError as error:
@@ -103,11 +103,11 @@ class Singles:
             await deferLater(self._clock, delay)
             delay = min(CLIENT_RETRY_MAX_SECONDS, 2 * delay)
 
-    def in_time(self, request: Deferred[Any], wait: float = 0.0) -> Deferred[Any]:
+    def with_timeout(self, request: Deferred[Any], wait: float = 0.0) -> Deferred[Any]:
         """Add the request timeout to a Deferred, extended by the ``wait`` seconds for which the command may block."""
         return request.addTimeout(self._timeout + wait, self._clock, _on_timeout)
 
-    def give_back(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         """Return a connection to the pool. It must carry no session state. It is closed if a reply is still pending."""
         self._in_use.remove(connection)
         idle = self._idle.setdefault(connection.address, [])
@@ -123,10 +123,10 @@ class Singles:
     async def _address_for(self, slot: int) -> Address:
         """Return the address of the server for a slot."""
         cluster = self._cluster
-        if not cluster.is_known or cluster.door.connection is None:
+        if not cluster.is_known or cluster.default_link.connection is None:
             await self._wait_for_server()
-        link = cluster.owners[slot] if slot >= 0 else cluster.door
-        return link.address if link.fault is None else cluster.door.address
+        link = cluster.owners[slot] if slot >= 0 else cluster.default_link
+        return link.address if link.last_error is None else cluster.default_link.address
 
     async def _acquire(self, address: Address) -> Connection:
         idle = self._idle.get(address, [])
@@ -136,11 +136,11 @@ class Singles:
                 break
         else:
             if len(self._in_use) >= CLIENT_SINGLE_MAX_COUNT:
-                raise BusyError(f"{CLIENT_SINGLE_MAX_COUNT:,} commands and transactions have connections of their own already")
-            connection = await self._dialler.open(address)
+                raise BusyError(f"{CLIENT_SINGLE_MAX_COUNT:,} dedicated connections are already in use")
+            connection = await self._connector.open(address)
         self._in_use.add(connection)
         return connection
 
 
 def _on_timeout(_: object, seconds: float) -> Any:
-    raise DeadlineError(f"no answer came within {seconds:g} s; whether the command ran is unknown")
+    raise DeadlineError(f"no reply within {seconds:g} s; whether the command ran is unknown")

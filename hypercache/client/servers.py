@@ -30,7 +30,7 @@ class Servers(msgspec.Struct, frozen=True):
     database: int | str | None = None
 
 
-def shown(address: Address) -> str:
+def display_address(address: Address) -> str:
     """Format an address for messages."""
     host, port = address
     return format_address(host, port) if port else f"unix:{host}"
@@ -40,13 +40,13 @@ def parse_servers(*texts: str) -> Servers:
     """Parse addresses separated by commas or spaces. Raises ConfigurationError if they are invalid or conflict."""
     found = [_parse(each) for text in texts for each in text.replace(",", " ").split()]
     if not found:
-        raise ConfigurationError(f"there is no server to ask; {_FORMS}")
+        raise ConfigurationError(f"no server address given; {_FORMS}")
     options: dict[str, set[object]] = {}
     for name in ("is_secure", "user", "password", "database"):
         options[name] = {getattr(each, name) for each in found} - {None}
         if len(options[name]) > 1:
-            what = "some servers are to be spoken to over TLS and some are not" if name == "is_secure" else f"they differ in {name}"
-            raise ConfigurationError(f"all servers of a client belong to one cluster, and {what}")
+            what = "only some of them use TLS" if name == "is_secure" else f"they differ in {name}"
+            raise ConfigurationError(f"all servers of a client must belong to one cluster, but {what}")
     addresses = dict.fromkeys(address for each in found for address in each.addresses)
     return Servers(tuple(addresses), **{name: next(iter(values), None) for name, values in options.items()})  # type: ignore[arg-type]
 
@@ -58,17 +58,17 @@ def _parse(text: str) -> Servers:
     if not colon:
         return Servers((_address(text, text),))
     if scheme.lower() not in _SCHEMES:
-        raise ConfigurationError(f"{text.partition('?')[0]!r} is no address of a cache; {_FORMS}")
+        raise ConfigurationError(f"{text.partition('?')[0]!r} is not a cache address; {_FORMS}")
     try:
         parts = urlsplit(f"redis://{rest}")
         host, port = parts.hostname or "localhost", parts.port or DEFAULT_PORT
     except ValueError as error:
         # Keep the password out of the message.
-        raise ConfigurationError(f"{scheme}://…{rest.rpartition('@')[2]} is no address: {error}; {_FORMS}") from None
+        raise ConfigurationError(f"{scheme}://…{rest.rpartition('@')[2]} is not a valid address: {error}; {_FORMS}") from None
     options = dict(parse_qsl(parts.query))
     database = unquote(parts.path.strip("/")) or options.pop("db", "")
     if options:
-        raise ConfigurationError(f"{next(iter(options))!r} is no option of an address; a client takes options as arguments")
+        raise ConfigurationError(f"{next(iter(options))!r} is not a supported URL option; pass options as arguments")
     return Servers(
         ((host, port),),
         _SCHEMES[scheme.lower()],
@@ -86,4 +86,4 @@ def _address(text: str, given: str) -> Address:
     try:
         return parse_address(text)
     except ConfigurationError:
-        raise ConfigurationError(f"{given!r} is no address; {_FORMS}") from None
+        raise ConfigurationError(f"{given!r} is not a valid address; {_FORMS}") from None

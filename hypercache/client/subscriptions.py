@@ -47,13 +47,13 @@ class Subscriptions:
             return confirmed
         self._unconfirmed.setdefault(topic, []).append(confirmed)
         if self._link.connection is None:
-            self._link.want()
+            self._link.ensure_connected()
         elif len(handlers) == 1:
             self._send(self._link.connection, verb, [channel])
 
         def give_up(_: object, seconds: float) -> None:
             self.remove(verb, channel, handler)
-            cause = self._link.fault
+            cause = self._link.last_error
             raise UnreachableError(f"{verb} found no server within {seconds:g} s{f': {cause}' if cause else ''}")
 
         return confirmed.addTimeout(self._timeout, self._clock, give_up)
@@ -77,9 +77,9 @@ class Subscriptions:
         connection = link.connection
         if connection is None:
             if self._handlers:
-                link.want()
+                link.ensure_connected()
             return
-        connection.pushed = self._on_push
+        connection.on_push = self._on_push
         for verb in ("SUBSCRIBE", "PSUBSCRIBE"):
             channels = [channel for each, channel in self._handlers if each == verb]
             if channels:

@@ -25,7 +25,7 @@ class ClientTLS:
 
     def __init__(self, ca: str = "", certificate: str = "", key: str = "") -> None:
         if key and not certificate:
-            raise ConfigurationError(f"key = {key!r}: it is of no certificate; name that, too")
+            raise ConfigurationError(f"key = {key!r}: a key requires a certificate")
         self._trust_root: Any = None
         if ca:
             self._trust_root = trustRootFromCertificates(

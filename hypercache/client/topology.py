@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.client.servers import Address
 
 
-def slots_in(reply: Any, source: Address) -> list[Address | None]:
+def parse_slots(reply: Any, source: Address) -> list[Address | None]:
     """Return the primary of each slot, or None if unassigned. An empty host means the host of ``source``."""
     owners: list[Address | None] = [None] * SLOTS
     for first, last, (host, port, *_), *_ in reply:
@@ -20,7 +20,7 @@ def slots_in(reply: Any, source: Address) -> list[Address | None]:
     return owners
 
 
-def doors_in(reply: Any) -> list[Address]:
+def parse_client_addresses(reply: Any) -> list[Address]:
     """Return the nodes' client addresses, which serve all keys, from the reply to HYPERCACHE.NODE LIST."""
     addresses = []
     for node in reply:
@@ -35,7 +35,7 @@ def doors_in(reply: Any) -> list[Address]:
     return addresses
 
 
-def redirection_in(line: str, source: Address) -> tuple[int, Address]:
+def parse_redirect(line: str, source: Address) -> tuple[int, Address]:
     """Parse ``MOVED slot host:port`` or ``ASK …`` into slot and address. An empty host means the host of ``source``."""
     _, slot, target = line.split(" ", 2)
     host, _, port = target.rpartition(":")

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 from twisted.internet.defer import Deferred
 
-from hypercache.client.command_info import as_bytes, refusal_of
+from hypercache.client.command_info import as_bytes, unsupported_reason
 from hypercache.client.commands import Commands
-from hypercache.client.connection import Argument, Connection, Request, Unheeded, pack
+from hypercache.client.connection import Argument, Connection, IgnoredRequest, Request, pack
 from hypercache.client.connector import all_of
-from hypercache.client.dispatcher import LATER, Routed
+from hypercache.client.dispatcher import RETRYABLE_ERRORS, RoutedRequest
 from hypercache.errors import CommandError, ConflictError, HyperCacheError, LinkLostError
 from hypercache.slots import slot_of
 
@@ -18,57 +18,57 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
     from types import TracebackType
 
-    from hypercache.client.pool import Singles
+    from hypercache.client.pool import ConnectionPool
 
 
-class Queued(Deferred[Any]):
+class QueuedReply(Deferred[Any]):
     """Deferred reply to a command in a transaction."""
 
     def __await__(self) -> Generator[Deferred[Any], None, Any]:
         """Wait for the reply. Raises if the transaction has not run yet, since waiting would deadlock."""
         if not self.called:
-            raise HyperCacheError("the commands of a transaction run when its block ends: await this behind it, or ask with read()")
+            raise HyperCacheError("the commands of a transaction run when its block ends: await this after it, or use read()")
         return super().__await__()
 
 
-class _QueueingReply(Unheeded):
+class _QueueingReply(IgnoredRequest):
     """Receives the reply to MULTI or to a queued command, and records errors."""
 
     def __init__(self, errors: list[CommandError]) -> None:
         super().__init__()
         self._errors = errors
 
-    def refuse(self, error: CommandError) -> None:
+    def on_error_reply(self, error: CommandError) -> None:
         self._errors.append(error)
 
 
-class Batch(Routed):
+class TransactionRequest(RoutedRequest):
     """A whole transaction as one request. Its reply is the reply to EXEC."""
 
     commands: Sequence[tuple[Argument, ...]]  # the commands between MULTI and EXEC
-    faults: list[CommandError]  # errors returned while the commands were queued
+    errors: list[CommandError]  # errors returned while the commands were queued
 
     def slot(self) -> int:
         """Return the slot of all keys, or -1 if there is no single slot."""
-        command_table = self.dispatcher.rules
+        command_table = self.dispatcher.command_table
         slots = {command_table.find(request).slot_of(request) for request in map(as_bytes, self.commands)} - {-1}
         return slots.pop() if len(slots) == 1 else -1
 
-    def may_repeat(self) -> bool:
+    def is_retryable(self) -> bool:
         """Return whether all commands are safe to retry."""
-        command_table, writes = self.dispatcher.rules, self.dispatcher.repeat_writes
-        return all(command_table.find(request).may_repeat(request, writes=writes) for request in map(as_bytes, self.commands))
+        command_table, writes = self.dispatcher.command_table, self.dispatcher.repeat_writes
+        return all(command_table.find(request).is_retryable(request, writes=writes) for request in map(as_bytes, self.commands))
 
-    def go(self, connection: Connection) -> None:
+    def send_on(self, connection: Connection) -> None:
         """Send the transaction in one write."""
-        self.faults = send_together(connection, self, self.commands)
+        self.errors = send_transaction(connection, self, self.commands)
 
-    def refuse(self, error: CommandError) -> None:
+    def on_error_reply(self, error: CommandError) -> None:
         """Report the first queueing error instead of the generic EXECABORT."""
-        super().refuse(self.faults[0] if self.faults else error)
+        super().on_error_reply(self.errors[0] if self.errors else error)
 
 
-def send_together(connection: Connection, request: Request, commands: Sequence[tuple[Argument, ...]]) -> list[CommandError]:
+def send_transaction(connection: Connection, request: Request, commands: Sequence[tuple[Argument, ...]]) -> list[CommandError]:
     """Send MULTI, the commands and EXEC. The returned list holds the queueing errors once EXEC has its reply."""
     errors: list[CommandError] = []
     parts = [("MULTI",), *commands, ("EXEC",)]
@@ -86,7 +86,7 @@ class Transaction(Commands):
     def __init__(
         self,
         run: Callable[[Sequence[tuple[Argument, ...]]], Deferred[Any]],
-        pool: Singles,
+        pool: ConnectionPool,
         watched: tuple[bytes | str, ...],
         ended: Callable[[Sequence[tuple[Argument, ...]]], None],
     ) -> None:
@@ -100,17 +100,17 @@ class Transaction(Commands):
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
         """Queue a command. Its Deferred fires after the block has ended."""
-        if refusal := refusal_of(as_bytes(arguments)):
+        if refusal := unsupported_reason(as_bytes(arguments)):
             raise HyperCacheError(refusal)
         self._commands.append(arguments)
-        self._replies.append(Queued())
+        self._replies.append(QueuedReply())
         return self._replies[-1]
 
     async def read(self, *arguments: Argument) -> Any:
         """Run a command immediately, so that the queued commands can depend on its reply. Requires watched keys."""
         if self._connection is None:
-            raise HyperCacheError("read() is for a transaction that watches what it reads: client.transaction(KEY, …)")
-        return await self._pool.in_time(self._connection.request(*arguments))
+            raise HyperCacheError("read() requires a transaction with watched keys: client.transaction(KEY, …)")
+        return await self._pool.with_timeout(self._connection.request(*arguments))
 
     async def __aenter__(self) -> Self:
         if self._watched:
@@ -130,7 +130,7 @@ class Transaction(Commands):
             if connection is not None:
                 if kind is not None:
                     connection.close()
-                self._pool.give_back(connection)
+                self._pool.release(connection)
 
     async def _commit(self) -> None:
         try:
@@ -138,7 +138,7 @@ class Transaction(Commands):
         finally:
             self._on_end(self._commands)
         if replies is None:
-            raise ConflictError(f"{', '.join(map(str, self._watched))}: changed by others; nothing of the transaction was done")
+            raise ConflictError(f"{', '.join(map(str, self._watched))}: changed by another client; the transaction was not run")
         for deferred, reply in zip(self._replies, replies, strict=True):
             if isinstance(reply, CommandError):
                 deferred.errback(reply)
@@ -148,15 +148,13 @@ class Transaction(Commands):
 
     async def _run_watched(self, connection: Connection) -> Any:
         request = Request()
-        errors = send_together(connection, request, self._commands)
+        errors = send_transaction(connection, request, self._commands)
         try:
-            return await self._pool.in_time(request)
+            return await self._pool.with_timeout(request)
         except CommandError as error:
             cause = errors[0] if errors else error
-            if cause.line.partition(" ")[0] in {"MOVED", "ASK", *LATER}:
-                raise ConflictError(
-                    f"the keys went to another server meanwhile; nothing of the transaction was done: {cause}"
-                ) from None
+            if cause.line.partition(" ")[0] in {"MOVED", "ASK", *RETRYABLE_ERRORS}:
+                raise ConflictError(f"the keys moved to another server; the transaction was not run: {cause}") from None
             raise cause from None
         except LinkLostError as error:
             raise LinkLostError(f"{error}; whether the transaction ran is unknown") from None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.protocol import Factory, Protocol
 
-from hypercache.client.command_info import Rule, as_bytes
+from hypercache.client.command_info import CommandInfo, as_bytes
 from hypercache.client.commands import Commands
 from hypercache.client.connection import Argument, Connection
 from hypercache.config import given_settings
@@ -144,7 +144,7 @@ def _waits(clients: ClientFactory, arguments: tuple[Argument, ...]) -> bool:
     entry = clients.table.find(request[0]) if request else None
     if entry is None or entry.blocks is None or entry.name.startswith("wait"):
         return False
-    return Rule(entry.name, (0, 0, 0), waits=True).seconds_of(request) is not None
+    return CommandInfo(entry.name, (0, 0, 0), waits=True).blocking_seconds(request) is not None
 
 
 class _Inside:

@@ -3,7 +3,7 @@
 import pytest
 from hiredis import Reader
 
-from hypercache.client.command_info import Rules
+from hypercache.client.command_info import CommandTable
 from hypercache.resp import built_in_commands
 from hypercache.resp.commands.server.command import command_info
 from hypercache.resp.placement import key_places, only_slot
@@ -16,8 +16,8 @@ TABLE = built_in_commands()
 def rules():
     reader = Reader()
     reader.feed(array([command_info(3, entry) for entry in TABLE.commands.values()]))
-    rules = Rules()
-    rules.learn(reader.gets())
+    rules = CommandTable()
+    rules.load(reader.gets())
     return rules
 
 
@@ -67,7 +67,7 @@ def test_keys_are_found_where_the_server_finds_them(rules, line):
 def test_the_only_key_of_every_command_is_known(rules):
     for name, entry in TABLE.commands.items():
         if entry.only_key and not name.startswith("sort"):
-            assert rules.by_spelling[name].key == entry.only_key, name
+            assert rules.by_name[name].key == entry.only_key, name
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_the_only_key_of_every_command_is_known(rules):
 )
 def test_how_long_a_command_waits(rules, line, seconds):
     request = line.encode().split()
-    assert rules.find(request).seconds_of(request) == seconds
+    assert rules.find(request).blocking_seconds(request) == seconds
 
 
 @pytest.mark.parametrize(
@@ -106,12 +106,12 @@ def test_how_long_a_command_waits(rules, line, seconds):
 )
 def test_what_may_run_twice(rules, line, may):
     request = line.encode().split()
-    assert rules.find(request).may_repeat(request, writes=True) == may
-    assert rules.find(request).may_repeat(request, writes=False) == (may and request[0] == b"GET")
+    assert rules.find(request).is_retryable(request, writes=True) == may
+    assert rules.find(request).is_retryable(request, writes=False) == (may and request[0] == b"GET")
 
 
 def test_commands_of_redis_6_are_told_without_specifications():
-    rules = Rules()
-    rules.learn([[b"xread", -4, [b"movablekeys"], 1, 1, 1, [b"@read"]], [b"lrange", 4, [b"readonly"], 1, 1, 1, [b"@read"]]])
+    rules = CommandTable()
+    rules.load([[b"xread", -4, [b"movablekeys"], 1, 1, 1, [b"@read"]], [b"lrange", 4, [b"readonly"], 1, 1, 1, [b"@read"]]])
     assert rules.find([b"XREAD", b"STREAMS", b"a", b"0"]).slot_of([b"XREAD", b"STREAMS", b"a", b"0"]) == -1
-    assert rules.by_spelling["LRANGE"].key == 1
+    assert rules.by_name["LRANGE"].key == 1

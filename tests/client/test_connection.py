@@ -45,7 +45,7 @@ def test_a_refusal_fails_its_request_alone(connection):
 
 def test_pushes_are_no_replies(connection):
     pushed = []
-    connection.pushed = pushed.append
+    connection.on_push = pushed.append
     answered = connection.request("PING")
     connection.dataReceived(b">2\r\n+invalidate\r\n*1\r\n$1\r\na\r\n+PONG\r\n")
     assert answered.result == b"PONG"

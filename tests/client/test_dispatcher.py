@@ -88,9 +88,9 @@ def test_any_other_error_is_the_answer(world, make):
     assert isinstance(outcome_after(world, make().execute("INCR", "n")), CommandError)
 
 
-@pytest.mark.parametrize("is_divided", [False, True])
-def test_what_may_run_twice_goes_elsewhere_when_a_server_dies_and_the_rest_is_unknown(world, make, is_divided):
-    if is_divided:
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_what_may_run_twice_goes_elsewhere_when_a_server_dies_and_the_rest_is_unknown(world, make, is_sharded):
+    if is_sharded:
         world.divide((0, 16383, "a"))
     client = make()
     world.a.replies = dict.fromkeys([b"GET", b"SET", b"INCR"], lambda _: None) | world.a.replies

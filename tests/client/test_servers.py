@@ -38,13 +38,13 @@ def test_several_stand_in_one_text():
 @pytest.mark.parametrize(
     ("texts", "cause"),
     [
-        (["http://cache"], "no address of a cache"),
-        (["a:b"], "no address"),
-        (["a:70000"], "no address"),
-        (["redis://:secret@a:port"], "no address"),
+        (["http://cache"], "not a cache address"),
+        (["a:b"], "not a valid address"),
+        (["a:70000"], "not a valid address"),
+        (["redis://:secret@a:port"], "not a valid address"),
         (["redis://a?ssl_cert_reqs=none"], "ssl_cert_reqs"),
         ([""], "no server"),
-        (["redis://a", "rediss://b"], "over TLS"),
+        (["redis://a", "rediss://b"], "use TLS"),
     ],
 )
 def test_what_is_no_address_is_refused_without_a_word_of_passwords(texts, cause):

@@ -88,7 +88,7 @@ class World:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = Clock()
         self.servers = {(name, 6379): Server(name) for name in "abc"}
-        monkeypatch.setattr(module, "Dialler", lambda *_: self)
+        monkeypatch.setattr(module, "Connector", lambda *_: self)
         self.a, self.b, self.c = self.servers.values()
         told = array([command_info(3, entry) for entry in built_in_commands().commands.values()])
         for server in self.servers.values():
@@ -112,7 +112,7 @@ class World:
             raise UnreachableError(f"{server.name}: refused")
         connection = Connection()
         connection.address = address
-        connection.soon = partial(self.clock.callLater, 0)
+        connection.call_soon = partial(self.clock.callLater, 0)
         wire = Wire(connection, self.clock)
         server.wires.append(wire)
         connection.makeConnection(wire)
