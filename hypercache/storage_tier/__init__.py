@@ -1,4 +1,4 @@
-"""The storage tier: backends that keep records for good, and what writes to and reads from them."""
+"""Storage tier: durable backends, with write-behind and read-through between them and the cache nodes."""
 
 from hypercache.storage_tier.records import StoredRecord
 

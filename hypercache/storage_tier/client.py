@@ -1,4 +1,4 @@
-"""What a node asks one storage node: commands of its own, in Command frames (`hypercache.storage_tier.server.reads`)."""
+"""Client for the internal read commands of a storage node (`hypercache.storage_tier.server.reads`)."""
 
 from __future__ import annotations
 
@@ -28,48 +28,47 @@ _ONE_BULK: Final = re.compile(rb"\*1\r\n\$(\d+)\r\n")
 
 
 class Asking:
-    """Asks storage nodes.
+    """Sends read requests to storage nodes.
 
-    What is returned fails with a RequestError where the link is lost or the answer takes too long, with a BackendError where the
-    storage node cannot say.
+    The Deferreds fail with RequestError on a lost link or a timeout, and with BackendError if the storage node returns an error.
     """
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
 
     def records(self, link: PeerLink, store: str, keys: list[bytes]) -> Deferred[Any]:
-        """Ask for keys; fires with what is known of each, a `StoredRecord` or None."""
+        """Fetch keys. Fires with a `StoredRecord` or None per key."""
 
         def read(answer: Any) -> list[StoredRecord | None]:
             _check_length(answer, keys)
             return [None if data is None else unpack(store, key, data) for key, data in zip(keys, answer, strict=True)]
 
-        return self._ask(link, store, [FETCH, *keys]).addCallback(read)
+        return self._request(link, store, [FETCH, *keys]).addCallback(read)
 
     def stamps(self, link: PeerLink, store: str, keys: list[bytes]) -> Deferred[Any]:
-        """Ask under which stamps keys, or their deletions, are there; fires with a stamp each, 0 where nothing is known."""
+        """Fetch the stamps of keys or their tombstones. Fires with one stamp per key, 0 if the key is unknown."""
 
-        def read(answer: Any) -> list[int]:
-            _check_length(answer, keys)
-            return [0 if data is None else int.from_bytes(data, "big") for data in answer]
+        def read(reply: Any) -> list[int]:
+            _check_length(reply, keys)
+            return [0 if data is None else int.from_bytes(data, "big") for data in reply]
 
-        return self._ask(link, store, [STAMPS, *keys]).addCallback(read)
+        return self._request(link, store, [STAMPS, *keys]).addCallback(read)
 
     def parts(self, link: PeerLink, store: str, places: list[tuple[int, bytes]], count: int) -> Deferred[Any]:
-        """Ask for parts of slots at once.
+        """Scan a page of each of several slots.
 
-        ``count``: how many records of each at most; fewer where they are too long for a frame. Fires with the next cursor of each,
-        empty at the end, and a list of its records.
+        ``count`` is the maximum number of records per slot; it is reduced if the reply exceeds a frame. Fires with the next cursor
+        (empty at the end) and the records of each slot.
         """
 
-        def read(answers: Any) -> list[tuple[bytes, list[StoredRecord]]]:
-            _check_length(answers, places)
+        def read(replies: Any) -> list[tuple[bytes, list[StoredRecord]]]:
+            _check_length(replies, places)
             return [
-                (bytes(begin), [unpack(store, key, data) for key, data in zip(rest[::2], rest[1::2], strict=True)])
-                for begin, *rest in answers
+                (bytes(cursor_after), [unpack(store, key, data) for key, data in zip(rest[::2], rest[1::2], strict=True)])
+                for cursor_after, *rest in replies
             ]
 
-        def ask_less(failure: Failure) -> Any:
+        def retry_smaller(failure: Failure) -> Any:
             if TOO_LARGE not in str(failure.value) or (len(places) == 1 and count == 1):
                 return failure
             if len(places) == 1:
@@ -80,51 +79,51 @@ class Asking:
             )
             return both.addCallbacks(lambda found: found[0] + found[1], first_failure)
 
-        asked = [argument for slot, cursor in places for argument in (b"%d" % slot, cursor)]
-        return self._ask(link, store, [PARTS, b"%d" % count, *asked]).addCallbacks(read, ask_less)
+        arguments = [argument for slot, cursor in places for argument in (b"%d" % slot, cursor)]
+        return self._request(link, store, [PARTS, b"%d" % count, *arguments]).addCallbacks(read, retry_smaller)
 
     def floor(self, link: PeerLink, store: str) -> Deferred[Any]:
-        """Ask for a store's floor; fires with a stamp, 0 for none."""
-        return self._ask(link, store, [FLOOR]).addCallback(lambda answer: int.from_bytes(answer or b"", "big"))
+        """Fetch a store's floor. Fires with a stamp, 0 for none."""
+        return self._request(link, store, [FLOOR]).addCallback(lambda reply: int.from_bytes(reply or b"", "big"))
 
     def filled(self, link: PeerLink, since: int) -> Deferred[Any]:
-        """Ask of which slots all is there, as was said since entry ``since`` of the log; fires with a bit a slot."""
-        asking = self._ask(link, "", [FILLED, b"%d" % since])
-        return asking.addCallback(lambda answer: int.from_bytes(answer or b"", "big"))
+        """Fetch the bitmap of fully backfilled slots. ``since`` is the log index at which the storage node joined."""
+        pending = self._request(link, "", [FILLED, b"%d" % since])
+        return pending.addCallback(lambda reply: int.from_bytes(reply or b"", "big"))
 
     def tell_filled(self, link: PeerLink, since: int, slots: int) -> Deferred[Any]:
-        """Tell of more slots, a bit each, of which all is there."""
-        return self._ask(link, "", [FILLED, b"%d" % since, slots.to_bytes(SLOTS // 8, "big")])
+        """Mark the slots in a bitmap as fully backfilled."""
+        return self._request(link, "", [FILLED, b"%d" % since, slots.to_bytes(SLOTS // 8, "big")])
 
-    def _ask(self, link: PeerLink, store: str, request: list[bytes]) -> Deferred[Any]:
-        asking = link.request(Command(_RESP, 0, store, bulks(request)), timeout=self._timeout)
-        return asking.addCallback(_parsed)
+    def _request(self, link: PeerLink, store: str, request: list[bytes]) -> Deferred[Any]:
+        pending = link.request(Command(_RESP, 0, store, bulks(request)), timeout=self._timeout)
+        return pending.addCallback(_parse_reply)
 
 
 def first_failure(failure: Failure) -> Failure:
-    """Return what has failed first of several Deferreds that were waited for together."""
+    """Unwrap the `FirstError` of `gatherResults`."""
     error = failure.value
     return error.subFailure if isinstance(error, FirstError) else failure
 
 
-def _parsed(reply: CommandReply) -> Any:
-    """Return what a storage node answers. Raises BackendUnavailableError where it is an error, or too short."""
+def _parse_reply(reply: CommandReply) -> Any:
+    """Parse a storage node's reply. Raises BackendUnavailableError if it is an error or incomplete."""
     replies = reply.replies
     if len(replies) > TRANSFER_PART_BYTES and (one := _ONE_BULK.match(replies)) and one.end() + int(one[1]) + 2 == len(replies):
-        # Of a long value as few copies are made as can be.
+        # Avoid copying a large value.
         return [memoryview(replies)[one.end() : -2]]
     reader = hiredis.Reader()
     reader.feed(replies)
     try:
-        answer = reader.gets()
+        parsed = reader.gets()
     except hiredis.ProtocolError as error:
         raise BackendUnavailableError(f"a storage node's answer cannot be read: {error}") from None
-    if answer is False or isinstance(answer, hiredis.ReplyError):
-        raise BackendUnavailableError(str(answer))
-    return answer
+    if parsed is False or isinstance(parsed, hiredis.ReplyError):
+        raise BackendUnavailableError(str(parsed))
+    return parsed
 
 
-def _check_length(answer: Any, asked: Sized) -> None:
-    """Hold an answer to what was asked. Raises BackendUnavailableError where it is about something else."""
-    if not isinstance(answer, list) or len(answer) != len(asked):
-        raise BackendUnavailableError(f"a storage node was asked for {len(asked)} keys or slots and answers otherwise")
+def _check_length(reply: Any, requested: Sized) -> None:
+    """Raise BackendUnavailableError unless the reply has one element per requested item."""
+    if not isinstance(reply, list) or len(reply) != len(requested):
+        raise BackendUnavailableError(f"a storage node was asked for {len(requested)} keys or slots and answers otherwise")

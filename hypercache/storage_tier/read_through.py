@@ -1,4 +1,4 @@
-"""From the storage tier into a node's stores: missing keys as they are asked for, and parts of slots."""
+"""Read-through from the storage tier into a node's stores: single keys on a miss, and pages of slots."""
 
 from __future__ import annotations
 
@@ -33,47 +33,47 @@ if TYPE_CHECKING:
 
 _log = Logger()
 UNREADABLE: Final = "TRYAGAIN the storage tier cannot be read now"
-"""The error line where a key is missing here and nobody can say whether the storage tier has it."""
+"""Error reply for a miss if the storage tier cannot confirm whether it has the key."""
 
 
 class _Fetch:
-    """Keys of one store that are asked for together, and who waits for any of them."""
+    """A batch of one store's keys that are fetched together, and its waiters."""
 
     __slots__ = ("asking", "keys", "store", "then", "waiters")
 
     def __init__(self, store: Store, asking: Asking) -> None:
         self.store = store
         self.asking = asking
-        # Called when all is told.
+        # Called after all waiters have been notified.
         self.then: Callable[[], None] | None = None
         self.keys: list[bytes] = []
-        # Each with all keys that it waits for; some may be fetched elsewhere.
+        # Each waiter with all of its keys; some of them may be in other fetches.
         self.waiters: list[tuple[Done, list[bytes]]] = []
 
 
-class _Several:
-    """Waits for several fetches, and tells the first fault of theirs."""
+class _FetchGroup:
+    """Waits for several fetches, then reports the first error among them."""
 
-    __slots__ = ("_done", "_fault", "_left")
+    __slots__ = ("_done", "_error", "_remaining")
 
     def __init__(self, count: int, done: Done) -> None:
-        self._left = count
-        self._fault: str | None = None
+        self._remaining = count
+        self._error: str | None = None
         self._done = done
 
-    def one(self, fault: str | None) -> None:
-        self._left -= 1
-        self._fault = self._fault or fault
-        if not self._left:
-            self._done(self._fault)
+    def one(self, error: str | None) -> None:
+        self._remaining -= 1
+        self._error = self._error or error
+        if not self._remaining:
+            self._done(self._error)
 
 
 class ReadThrough:
-    """Fetches what stores lack (`hypercache.resp.contracts.Source`).
+    """A `hypercache.resp.contracts.Source` that fills misses from the storage tier.
 
-    Every storage node that can be reached is asked, and the latest stamp counts: each may lack what a node could not bring it yet.
-    One that is being filled is not believed where one that may know more is away. All that is missing in a turn of the reactor is
-    asked for at once.
+    All reachable storage nodes are queried and the latest stamp wins, because each may lag behind the write-behind queues. A
+    storage node that is still being backfilled is not trusted while one that may know more is unreachable. All misses of one
+    reactor iteration are batched.
     """
 
     def __init__(
@@ -90,31 +90,31 @@ class ReadThrough:
         self._queue = queue
         self._keyspace = keyspace
         self._asking = asking
-        self._patient = patient
+        self._slow_client = patient
         self._clock = clock
         self._outage = Outage(_log, clock, "the storage tier cannot be read", "the storage tier can be read again")
-        # Says of a storage node and a slot whether it has all of it: ``is_whole(node_id, slot)``.
+        # Returns whether a storage node has a complete copy of a slot: ``is_whole(node_id, slot)``.
         self.is_whole: Callable[[int, int], bool] = lambda node_id, slot: True
-        # Says of a store whether storage nodes have all that is here of it, but for the queue.
+        # Returns whether the storage nodes have all local records of a store, apart from queued changes.
         self.is_settled: Callable[[Store], bool] = lambda store: True
-        self.pressure = BackPressure(queue, keyspace, lambda store: self.is_settled(store))  # has writes wait for the storage tier
-        # By store and key, under way or about to be: whoever needs the same key meanwhile waits for the same.
+        self.pressure = BackPressure(queue, keyspace, lambda store: self.is_settled(store))  # blocks writes while the tier lags
+        # Scheduled and running fetches by store and key, so that concurrent misses share one.
         self._fetching: dict[tuple[str, bytes], _Fetch] = {}
-        # By store: what this turn has gathered.
+        # By store, the batch being collected in this reactor iteration.
         self._gathered: dict[str, _Fetch] = {}
-        # By storage node, the link over which it has told its floors, and of which stores.
-        self._floored: dict[int, tuple[PeerLink, set[str]]] = {}
-        self.fetched = self.found = 0  # keys that were asked for, and those that were there
+        # By storage node, the link on which floors were fetched, and for which stores.
+        self._floors_fetched: dict[int, tuple[PeerLink, set[str]]] = {}
+        self.fetched = self.found = 0  # keys requested, and keys found
 
     def prepare(self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Done) -> bool:
-        """Fetch what commands are about to read and the store lacks; of level quorum it lacks nothing that there is."""
+        """Fetch the missing keys that the commands will read. Quorum stores hold all their keys in memory."""
         if store.level == QUORUM:
             return False
         queue = self._queue
         missing = [
             key
             for key in missing_keys(store, entries, requests, Needs.KEY)
-            # What is on its way to the storage tier is a deletion: it would be here otherwise.
+            # A key that is missing here but has a queued change was deleted.
             if not queue.knows_better(store.name, key)
         ]
         if not missing:
@@ -129,62 +129,62 @@ class ReadThrough:
         return True
 
     def fetch(self, store: Store, keys: Iterable[bytes]) -> Deferred[None]:
-        """Bring keys from the storage tier into a store.
+        """Load keys from the storage tier into a store.
 
-        Fires when what is known of them is here; fails with a BackendUnavailableError where no storage node could say.
+        Fires when the records are in the store. Fails with BackendUnavailableError if no storage node could respond.
         """
         fetched: Deferred[None] = Deferred()
         wanted = list(keys)
 
-        def told(fault: str | None) -> None:
-            if fault is None:
+        def on_done(error: str | None) -> None:
+            if error is None:
                 fetched.callback(None)
-            elif fault == MUST_WAIT:
-                # Clients came first, and there was no room behind them.
-                self._wait(store, wanted, told)
+            elif error == MUST_WAIT:
+                # Clients' keys took the free memory: try again.
+                self._wait(store, wanted, on_done)
             else:
-                fetched.errback(BackendUnavailableError(fault))
+                fetched.errback(BackendUnavailableError(error))
 
-        self._wait(store, wanted, told)
+        self._wait(store, wanted, on_done)
         return fetched
 
     def scan(self, store: Store, places: Sequence[tuple[int, bytes]], count: int) -> Deferred[Any]:
-        """Bring parts of slots into a store, each from one storage node that has all of its slot.
+        """Load a page of each slot into a store, from one storage node that has the complete slot.
 
-        ``count``: how many records of each at most. Fires with the slots of which there is more, each with its next cursor, and how
-        many records were taken; fails where nobody can say.
+        ``count`` is the maximum number of records per slot. Fires with the unfinished slots and their next cursors, and the number
+        of records applied. Fails if no such storage node is reachable.
         """
         links = self._links()
-        asked: dict[int, list[tuple[int, bytes]]] = {}
+        by_node: dict[int, list[tuple[int, bytes]]] = {}
         for slot, cursor in places:
-            able = [link.node_id for link in links if self._is_believed({link.node_id}, slot)]
-            if not able:
+            candidates = [link.node_id for link in links if self._is_authoritative({link.node_id}, slot)]
+            if not candidates:
                 return fail(BackendUnavailableError(f"no storage node that can be reached is known to have all of slot {slot}"))
-            asked.setdefault(able[slot % len(able)], []).append((slot, cursor))
-        floors = [flooring for each in links if (flooring := self._floor_of(each, store)) is not None]
+            by_node.setdefault(candidates[slot % len(candidates)], []).append((slot, cursor))
+        floors = [floor_request for each in links if (floor_request := self._floor_of(each, store)) is not None]
         waiting: Deferred[Any] = DeferredList(floors, fireOnOneErrback=True, consumeErrors=True)
 
-        def ask(_: object) -> Deferred[Any]:
-            there = {link.node_id: link for link in links}
-            asking = [self._patient.parts(there[node_id], store.name, some, count) for node_id, some in asked.items()]
-            return gatherResults(asking, consumeErrors=True)
+        def request(_: object) -> Deferred[Any]:
+            link_by_id = {link.node_id: link for link in links}
+            requests = [self._slow_client.parts(link_by_id[node_id], store.name, some, count) for node_id, some in by_node.items()]
+            return gatherResults(requests, consumeErrors=True)
 
-        def take(told: list[list[tuple[bytes, list[StoredRecord]]]]) -> tuple[list[tuple[int, bytes]], int]:
+        def apply_pages(told: list[list[tuple[bytes, list[StoredRecord]]]]) -> tuple[list[tuple[int, bytes]], int]:
             self._queue.catch_up()
-            left, taken = [], 0
-            for some, parts in zip(asked.values(), told, strict=True):
+            remaining, applied = [], 0
+            for some, parts in zip(by_node.values(), told, strict=True):
                 for (slot, _), (cursor, records) in zip(some, parts, strict=True):
-                    taken += sum(self._put(store, each) for each in records if not self._queue.knows_better(store.name, each.key))
+                    applied += sum(self._put(store, each) for each in records if not self._queue.knows_better(store.name, each.key))
                     if cursor:
-                        left.append((slot, cursor))
-            return left, taken
+                        remaining.append((slot, cursor))
+            return remaining, applied
 
-        return waiting.addCallback(ask).addCallbacks(take, first_failure)
+        return waiting.addCallback(request).addCallbacks(apply_pages, first_failure)
 
     # Fetching
 
     def _wait(self, store: Store, keys: list[bytes], done: Done) -> None:
-        """Have ``done`` told, later, when keys are fetched; one request is under way for a key at a time."""
+        """Call ``done`` asynchronously once the keys are fetched. Each key has at most one request in flight."""
         name = store.name
         fetches: dict[int, _Fetch] = {}
         for key in keys:
@@ -194,12 +194,12 @@ class ReadThrough:
                 fetch.keys.append(key)
             fetches[id(fetch)] = fetch
         if len(fetches) > 1:
-            done = _Several(len(fetches), done).one
+            done = _FetchGroup(len(fetches), done).one
         for fetch in fetches.values():
             fetch.waiters.append((done, keys))
 
     def _open(self, store: Store) -> _Fetch:
-        """Return what gathers the missing keys of a store in this turn, while there is room in it."""
+        """Return the store's batch for this reactor iteration, starting a new one if it is full."""
         fetch = self._gathered.get(store.name)
         if fetch is None or len(fetch.keys) >= STORAGE_FETCH_MAX_COUNT:
             fetch = self._gathered[store.name] = _Fetch(store, self._asking)
@@ -211,177 +211,183 @@ class ReadThrough:
         if self._gathered.get(name) is fetch:
             del self._gathered[name]
         self.fetched += len(fetch.keys)
-        self._ask(fetch)
+        self._send(fetch)
 
-    def _ask(self, fetch: _Fetch) -> None:
+    def _send(self, fetch: _Fetch) -> None:
         links = self._links()
         if not links:
             self._outage.failed("no storage node can be reached")
             self._end(fetch, UNREADABLE)
             return
-        asked = [self._ask_keys(link, fetch) for link in links]
-        waiting: Deferred[Any] = DeferredList(asked, consumeErrors=True)
-        waiting.addCallback(self._answered, fetch, [link.node_id for link in links])
-        waiting.addErrback(self._broken, fetch)
+        requests = [self._request_keys(link, fetch) for link in links]
+        waiting: Deferred[Any] = DeferredList(requests, consumeErrors=True)
+        waiting.addCallback(self._on_responses, fetch, [link.node_id for link in links])
+        waiting.addErrback(self._on_internal_error, fetch)
 
-    def _ask_keys(self, link: PeerLink, fetch: _Fetch) -> Deferred[Any]:
-        flooring = self._floor_of(link, fetch.store)
-        asking = fetch.asking.records(link, fetch.store.name, fetch.keys)
-        if flooring is None:
-            return asking
+    def _request_keys(self, link: PeerLink, fetch: _Fetch) -> Deferred[Any]:
+        floor_request = self._floor_of(link, fetch.store)
+        records_request = fetch.asking.records(link, fetch.store.name, fetch.keys)
+        if floor_request is None:
+            return records_request
 
         def failed(failure: Failure) -> Failure:
-            # Whatever the keys' answer is, it is not used.
-            asking.addErrback(lambda _: None)
+            # The result for the keys is discarded.
+            records_request.addErrback(lambda _: None)
             return failure
 
-        return flooring.addCallbacks(lambda _: asking, failed)
+        return floor_request.addCallbacks(lambda _: records_request, failed)
 
     def _floor_of(self, link: PeerLink, store: Store) -> Deferred[Any] | None:
-        """Take a storage node's floor of a store, once over each link: what is at or under it is gone. None where it is known."""
-        over, floored = self._floored.get(link.node_id, (None, set()))
+        """Fetch and apply a storage node's floor of a store, once per link. Return None if that is already done."""
+        over, floored = self._floors_fetched.get(link.node_id, (None, set()))
         if over is not link:
             floored = set()
-            self._floored[link.node_id] = (link, floored)
+            self._floors_fetched[link.node_id] = (link, floored)
         if store.name in floored:
             return None
 
-        def told(floor: int) -> None:
+        def on_done(floor: int) -> None:
             floored.add(store.name)
             store.apply_flush(floor)
 
-        return self._asking.floor(link, store.name).addCallback(told)
+        return self._asking.floor(link, store.name).addCallback(on_done)
 
-    def _answered(self, answers: list[tuple[bool, Any]], fetch: _Fetch, asked: list[int]) -> None:
-        told = [answer for success, answer in answers if success]
-        if not told and len(fetch.keys) > 1 and any(TOO_LARGE in str(failure.value) for _, failure in answers):
-            self._halve(fetch)
+    def _on_responses(self, responses: list[tuple[bool, Any]], fetch: _Fetch, node_ids: list[int]) -> None:
+        results = [response for success, response in responses if success]
+        if not results and len(fetch.keys) > 1 and any(TOO_LARGE in str(failure.value) for _, failure in responses):
+            self._split(fetch)
             return
-        if len(fetch.keys) == 1 and fetch.asking is not self._patient and all(_is_late(answer) for _, answer in answers):
-            # It may be very long. Links say within seconds whether who is asked is there at all.
-            fetch.asking = self._patient
-            self._ask(fetch)
+        if (
+            len(fetch.keys) == 1
+            and fetch.asking is not self._slow_client
+            and all(_is_timeout(response) for _, response in responses)
+        ):
+            # The value may be very large, so use the long timeout. The link detects a dead peer within seconds anyway.
+            fetch.asking = self._slow_client
+            self._send(fetch)
             return
-        told_by = {node_id for node_id, (success, _) in zip(asked, answers, strict=True) if success}
-        if not told or not all(self._is_believed(told_by, slot) for slot in {slot_of(key) for key in fetch.keys}):
-            reason = next((answer.getErrorMessage() for success, answer in answers if not success), "the others are being filled")
+        responders = {node_id for node_id, (success, _) in zip(node_ids, responses, strict=True) if success}
+        if not results or not all(self._is_authoritative(responders, slot) for slot in {slot_of(key) for key in fetch.keys}):
+            reason = next(
+                (response.getErrorMessage() for success, response in responses if not success), "the others are being filled"
+            )
             self._outage.failed(reason)
             self._end(fetch, UNREADABLE)
             return
         self._outage.worked()
         self._queue.catch_up()
-        records = {key: _latest(versions) for key, *versions in zip(fetch.keys, *told, strict=True)}
+        records = {key: _latest(versions) for key, *versions in zip(fetch.keys, *results, strict=True)}
         self._end(fetch, None, self._take(fetch, records))
 
     def _take(self, fetch: _Fetch, records: dict[bytes, StoredRecord | None]) -> set[int]:
-        """Put what was fetched into a store, for one who waits after the other as long as there is room.
+        """Insert the fetched records, one waiter at a time, while there is memory.
 
-        Returns the places of those for whom there was none: they must wait until the others have read theirs.
+        Returns the indexes of the waiters whose records did not fit. They must wait until the others have read theirs.
         """
-        store, left = fetch.store, set()
-        bounded = bool(self._keyspace.maxmemory or store.maxmemory)
-        for place, (_, keys) in enumerate(fetch.waiters):
+        store, unserved = fetch.store, set()
+        limited = bool(self._keyspace.maxmemory or store.maxmemory)
+        for index, (_, keys) in enumerate(fetch.waiters):
             wanted = [key for key in keys if records.get(key) is not None]
-            # For the first there always is: it is alone, the next time.
-            if place and wanted and bounded and not self._keyspace.make_room(store):
-                left.add(place)
+            # The first waiter is always served, which guarantees progress.
+            if index and wanted and limited and not self._keyspace.make_room(store):
+                unserved.add(index)
                 continue
             for key in wanted:
                 record = records.pop(key)
-                # What was deleted meanwhile leaves no tombstone in a node that has been alone.
+                # Check the queue: a node without replicas keeps no tombstone for a key deleted meanwhile.
                 if record is not None and not self._queue.knows_better(store.name, key):
                     self.found += 1
                     self._put(store, record)
-        return left
+        return unserved
 
-    def _is_believed(self, told_by: set[int], slot: int) -> bool:
-        """Say whether who has answered may know the latest: one that is whole, or everybody there is."""
-        return any(self.is_whole(node_id, slot) for node_id in told_by) or told_by >= self._queue.senders.keys()
+    def _is_authoritative(self, responders: set[int], slot: int) -> bool:
+        """Return whether the responses are authoritative: one node has the complete slot, or all nodes responded."""
+        return any(self.is_whole(node_id, slot) for node_id in responders) or responders >= self._queue.senders.keys()
 
-    def _halve(self, fetch: _Fetch) -> None:
-        """Ask for half of the keys, then for the others: the answer fitted no frame."""
+    def _split(self, fetch: _Fetch) -> None:
+        """Split a fetch whose reply exceeded a frame, and fetch the halves one after the other."""
         half = len(fetch.keys) // 2
         first, second = _Fetch(fetch.store, self._asking), _Fetch(fetch.store, self._asking)
         first.keys, second.keys = fetch.keys[:half], fetch.keys[half:]
         parts = [(part, frozenset(part.keys)) for part in (first, second)]
         for done, keys in fetch.waiters:
             theirs = [part for part, own in parts if not own.isdisjoint(keys)]
-            one = done if len(theirs) < 2 else _Several(len(theirs), done).one
+            one = done if len(theirs) < 2 else _FetchGroup(len(theirs), done).one
             for part in theirs:
                 part.waiters.append((one, keys))
         for key in fetch.keys:
             if self._fetching.get((fetch.store.name, key)) is fetch:
                 self._fetching[fetch.store.name, key] = first if key in parts[0][1] else second
-        first.then, second.then = partial(self._ask_rest, first, second), fetch.then
-        self._ask(first)
+        first.then, second.then = partial(self._fetch_second_half, first, second), fetch.then
+        self._send(first)
 
-    def _ask_rest(self, first: _Fetch, second: _Fetch) -> None:
-        """Go on with the second half; where memory is full by now, for those alone who have got a part of theirs."""
+    def _fetch_second_half(self, first: _Fetch, second: _Fetch) -> None:
+        """Fetch the second half. If memory is now full, do so only if a waiter already has keys from the first."""
         store = second.store
         if (self._keyspace.maxmemory or store.maxmemory) and not self._keyspace.make_room(store):
             begun = frozenset(first.keys)
             if all(begun.isdisjoint(keys) for _, keys in second.waiters):
                 self._end(second, MUST_WAIT)
                 return
-        self._ask(second)
+        self._send(second)
 
-    def _broken(self, failure: Failure, fetch: _Fetch) -> None:
+    def _on_internal_error(self, failure: Failure, fetch: _Fetch) -> None:
         _log.failure("what the storage tier has told could not be taken", failure)
         self._end(fetch, UNREADABLE)
 
-    def _end(self, fetch: _Fetch, fault: str | None, left: Collection[int] = ()) -> None:
-        """Tell all who wait: the fault, and those whose places are ``left`` that they must wait for room."""
+    def _end(self, fetch: _Fetch, error: str | None, unserved: Collection[int] = ()) -> None:
+        """Notify all waiters with ``error``, or with `MUST_WAIT` if their index is in ``unserved``."""
         name = fetch.store.name
         for key in fetch.keys:
             if self._fetching.get((name, key)) is fetch:
                 del self._fetching[name, key]
         waiters, fetch.waiters = fetch.waiters, []
-        for place, (done, _) in enumerate(waiters):
-            done(MUST_WAIT if place in left else fault)
+        for index, (done, _) in enumerate(waiters):
+            done(MUST_WAIT if index in unserved else error)
         if fetch.then is not None:
             fetch.then()
 
     def _put(self, store: Store, record: StoredRecord) -> bool:
-        """Take a record: it never beats a record, tombstone or floor that is here (rule 11)."""
-        if store.level == QUORUM and not _is_news(store, record):
+        """Apply a fetched record. It never overrides a local record, tombstone or floor (rule 11)."""
+        if store.level == QUORUM and not _reconcile_quorum_record(store, record):
             return False
         if record.value is None:
             return store.apply_delete(record.key, record.stamp)
         if self._keyspace.maxmemory or store.maxmemory:
-            # What is read must be held to be read, even where nothing may go for it now.
+            # The record must be in memory to be read, so insert it even if nothing can be evicted.
             self._keyspace.make_room(store)
         if not store.apply_reload(record.key, record.value, record.deadline, record.stamp):
             return False
-        held = store.record(record.key)
-        if held is not None:
-            self._queue.reloaded(store.name, record.key, held.stamp)
+        existing = store.record(record.key)
+        if existing is not None:
+            self._queue.reloaded(store.name, record.key, existing.stamp)
         return True
 
 
-def _is_late(answer: Any) -> bool:
-    return isinstance(answer, Failure) and bool(answer.check(DeadlineError))
+def _is_timeout(response: Any) -> bool:
+    return isinstance(response, Failure) and bool(response.check(DeadlineError))
 
 
-def _is_news(store: Store, record: StoredRecord) -> bool:
-    """Say whether a store of level quorum knows nothing of a key, and this node may write it.
+def _reconcile_quorum_record(store: Store, record: StoredRecord) -> bool:
+    """Return whether a quorum store has no version of the key and this node may write it.
 
-    What a majority holds counts, however late the storage tier's version is: a former primary may have brought it there and died
-    before anybody else had it. So what is held is written anew above that.
+    The majority's version wins even over a later one in the storage tier: a former primary may have written that one there and died
+    before replicating it. The local version is then rewritten with a higher stamp.
     """
     key, stamp = record.key, record.stamp
     if store.owned is not None and not store.owned[slot_of(key)]:
         return False
-    held = store.record(key)
-    here = held.stamp if held is not None else store.tombstone(key)
-    if here and stamp > here:
+    existing = store.record(key)
+    local_stamp = existing.stamp if existing is not None else store.tombstone(key)
+    if local_stamp and stamp > local_stamp:
         store.observe(stamp)
-        if held is not None:
-            store.apply_put(key, held.value, held.deadline, store.next_stamp(), relay=True)
+        if existing is not None:
+            store.apply_put(key, existing.value, existing.deadline, store.next_stamp(), relay=True)
         else:
             store.apply_delete(key, store.next_stamp(), relay=True)
-    return not here
+    return not local_stamp
 
 
 def _latest(versions: Sequence[StoredRecord | None]) -> StoredRecord | None:
-    """Return of the records that storage nodes tell of one key the one with the latest stamp."""
+    """Return the version with the latest stamp, or None."""
     return max((version for version in versions if version is not None), key=lambda record: record.stamp, default=None)

@@ -1,4 +1,4 @@
-"""What the storage tier holds: records with their stamps, and deletions."""
+"""Record format of the storage tier: stamped values and tombstones."""
 
 from __future__ import annotations
 
@@ -16,46 +16,46 @@ _HEAD: Final = struct.Struct(">16sQB")
 HEAD_BYTES: Final = _HEAD.size
 STAMP_BYTES: Final = 16
 MS_SHIFT: Final = 80
-"""From a stamp to its milliseconds."""
+"""Right shift that turns a stamp into Unix milliseconds."""
 
 _STRING: Final = 0
 _DELETION: Final = 1
 _TYPED: Final = 2
 
-_WHOLE: Final = b"\0"
+_LITERAL: Final = b"\0"
 _DIGEST: Final = b"\1"
 
 
 class StoredRecord(msgspec.Struct, frozen=True, gc=False):
-    """A record, or the deletion of one."""
+    """A record or a tombstone."""
 
     store: str
     key: bytes
-    # The value; None of a deletion. One that is no string is `hypercache.values.Encoded`, and comes back as that.
+    # None for a tombstone. A non-string value is a `hypercache.values.Encoded`, and is read back as one.
     value: bytes | None
-    deadline: int  # when it expires, Unix milliseconds; 0 for never
-    stamp: int  # ``hlc << 64 | origin``; of two under one key the later stamp counts
+    deadline: int  # expiry time in Unix milliseconds; 0 for never
+    stamp: int  # ``hlc << 64 | origin``; the later stamp wins
 
     @property
     def due_ms(self) -> int:
-        """When it becomes of no use, Unix milliseconds: a deletion once it was made, a record at its deadline; 0 for never."""
+        """When it becomes garbage, in Unix milliseconds: a tombstone's creation time, or a record's deadline; 0 for never."""
         return self.stamp >> MS_SHIFT if self.value is None else self.deadline
 
 
 def stamp_bytes(stamp: int) -> bytes:
-    """Return a stamp as 16 bytes, whose order is that of the stamps."""
+    """Encode a stamp as 16 bytes that sort in stamp order."""
     return stamp.to_bytes(STAMP_BYTES, "big")
 
 
 def pack(record: StoredRecord) -> bytes:
-    """Return a record as it is kept: its head, and the value."""
+    """Encode a record as header plus value."""
     return b"".join((head_of(record), record.value or b""))
 
 
 def head_of(record: StoredRecord) -> bytes:
-    """Return stamp (16 bytes, big endian), deadline (u64) and kind (u8: 0 a string, 1 a deletion, 2 another value).
+    """Encode the header: stamp (16 bytes, big endian), deadline (u64), kind (u8: 0 string, 1 tombstone, 2 other type).
 
-    A release that knows no values but strings takes every other one for deleted.
+    String-only releases read every other kind as a tombstone.
     """
     value = record.value
     kind = _STRING if type(value) is bytes else _DELETION if value is None else _TYPED
@@ -63,7 +63,7 @@ def head_of(record: StoredRecord) -> bytes:
 
 
 def unpack(store: str, key: bytes, data: bytes | memoryview) -> StoredRecord:
-    """Return the record that `pack` made. Raises BackendRefusedError: it is too short; somebody else has written it."""
+    """Decode the output of `pack`. Raises BackendRefusedError if the data is too short to be a record."""
     if len(data) < HEAD_BYTES:
         raise BackendRefusedError(f"what is kept of {key!r} in the store {store!r} is no record: {len(data)} bytes")
     stamp, deadline, kind = _HEAD.unpack_from(data)
@@ -71,29 +71,29 @@ def unpack(store: str, key: bytes, data: bytes | memoryview) -> StoredRecord:
 
 
 def value_of(kind: int, data: bytes | memoryview) -> bytes | None:
-    """Return the value of a kind (`head_of`) whose bytes these are."""
+    """Decode a value of the given kind (see `head_of`)."""
     return None if kind == _DELETION else (Encoded if kind == _TYPED else bytes)(data)
 
 
 def latest(records: Iterable[StoredRecord]) -> list[StoredRecord]:
-    """Return of each key the record with the latest stamp, ordered by store and key.
+    """Return the latest record of each key, sorted by store and key.
 
-    Two who write the same keys at the same time, and lock them one by one, then never wait for each other crosswise.
+    The order prevents deadlocks between concurrent writers that lock the same keys one by one.
     """
-    kept: dict[tuple[str, bytes], StoredRecord] = {}
+    newest: dict[tuple[str, bytes], StoredRecord] = {}
     for record in records:
         name = (record.store, record.key)
-        other = kept.get(name)
+        other = newest.get(name)
         if other is None or record.stamp > other.stamp:
-            kept[name] = record
-    return [kept[name] for name in sorted(kept)]
+            newest[name] = record
+    return [newest[name] for name in sorted(newest)]
 
 
 def short_name(key: bytes, longest_bytes: int) -> bytes:
-    """Return a name of a key for an index whose entries are bounded: the key itself where it fits, else its SHA-256."""
-    return _WHOLE + key if len(key) < longest_bytes else _DIGEST + sha256(key).digest()
+    """Return a key's name for an index with a size limit: the key itself if it fits, otherwise its SHA-256."""
+    return _LITERAL + key if len(key) < longest_bytes else _DIGEST + sha256(key).digest()
 
 
 def key_of(name: bytes) -> bytes | None:
-    """Return the key that a short name holds; None where it is a digest."""
-    return name[1:] if name[:1] == _WHOLE else None
+    """Return the key in a short name, or None if the name is a digest."""
+    return name[1:] if name[:1] == _LITERAL else None

@@ -1,4 +1,4 @@
-"""Slots that come to a node, and of which it has nothing, are filled from the storage tier, no faster than they may be."""
+"""Rate-limited cache warm-up: loads newly assigned, empty slots from the storage tier."""
 
 from __future__ import annotations
 
@@ -22,87 +22,87 @@ if TYPE_CHECKING:
     from hypercache.storage_tier.read_through import ReadThrough
     from hypercache.store import Keyspace, Store
 
-    _Told = tuple[list[tuple[int, bytes]], int]
+    _ScanResult = tuple[list[tuple[int, bytes]], int]
 
 _log = Logger()
 _FULL_SHARE: Final = 0.8
-"""Of the bound of memory; what is asked for later must have room too."""
+"""Fraction of maxmemory at which warm-up stops, to leave space for keys read on demand."""
 
 _PAUSE_BYTES: Final = 256 * 1024
 
 
 class WarmUp:
-    """Brings the slots whose commands run here.
+    """Loads the slots that this node serves, in the background.
 
-    Keys that are asked for meanwhile are read through all the same: nobody waits for this.
+    Clients never wait for it: misses are read through as usual.
     """
 
     def __init__(self, reading: ReadThrough, keyspace: Keyspace, *, rate: int, clock: Any) -> None:
         self._reading = reading
         self._keyspace = keyspace
-        self._rate = rate  # bytes a second at most
+        self._rate = rate  # limit in bytes per second
         self._clock = clock
         self._outage = Outage(_log, clock, "slots cannot be brought from the storage tier", "slots are brought from there again")
         self._since_pause = 0
-        self._wanted: Pulls[str] = Pulls(1)
+        self._queue: Pulls[str] = Pulls(1)
         self._stopped = False
         self.keys = 0
         self.running = False
 
     @property
     def slots(self) -> int:
-        """How many slots are to be brought still, those of all stores together."""
-        return len(self._wanted)
+        """The number of slots still to load, summed over all stores."""
+        return len(self._queue)
 
     def add(self, slots: Mapping[str, Iterable[int]]) -> None:
-        """Bring more slots of stores."""
-        for name, some in slots.items():
-            self._wanted.add(name, some)
+        """Queue slots for loading, by store name."""
+        for name, slot_batch in slots.items():
+            self._queue.add(name, slot_batch)
         if slots and not self.running and not self._stopped:
             self.running = True
             ensureDeferred(self._fill()).addErrback(self._failed)
 
     def stop(self) -> None:
-        """Bring nothing more."""
+        """Stop loading."""
         self._stopped = True
         self.running = False
 
     def _failed(self, failure: Failure) -> None:
-        # The next slots that come start it again.
+        # The next call to `add` restarts it.
         self.running = False
         _log.failure("the warm-up ended", failure)
 
     async def _fill(self) -> None:
         before = self.keys
-        while self._wanted and not self._stopped and not self._is_full():
-            name, some = self._wanted.begin(STORAGE_SCANS_COUNT)
+        while self._queue and not self._stopped and not self._is_full():
+            name, slot_batch = self._queue.begin(STORAGE_SCANS_COUNT)
             store = self._keyspace.stores.get(name)
             try:
                 if store is not None:
-                    await self._fill_slots(store, [slot for slot in some if store.owned is None or store.owned[slot]])
+                    await self._fill_slots(store, [slot for slot in slot_batch if store.owned is None or store.owned[slot]])
             finally:
-                self._wanted.end()
-        self._wanted.clear()
+                self._queue.end()
+        self._queue.clear()
         self.running = False
         if self.keys > before:
             _log.info("{count} keys were brought from the storage tier", count=self.keys - before)
 
     async def _fill_slots(self, store: Store, slots: list[int]) -> None:
-        places = [(slot, b"") for slot in slots]
-        while places and not self._stopped and not self._is_full():
+        cursors = [(slot, b"") for slot in slots]
+        while cursors and not self._stopped and not self._is_full():
             before = store.used_bytes()
-            places, count = await self._patiently(partial(self._reading.scan, store, places, STORAGE_WARM_UP_COUNT))
+            cursors, count = await self._with_retries(partial(self._reading.scan, store, cursors, STORAGE_WARM_UP_COUNT))
             self.keys += count
             self._since_pause += max(0, store.used_bytes() - before)
             if self._since_pause >= _PAUSE_BYTES:
                 pause, self._since_pause = self._since_pause / self._rate, 0
                 await deferLater(self._clock, pause)
 
-    async def _patiently(self, ask: Callable[[], Deferred[_Told]]) -> _Told:
-        """Ask until it is answered."""
+    async def _with_retries(self, request: Callable[[], Deferred[_ScanResult]]) -> _ScanResult:
+        """Retry a request until it succeeds."""
         while True:
             try:
-                told = await ask()
+                result = await request()
             except (BackendError, RequestError) as error:
                 if self._stopped:
                     return [], 0
@@ -110,8 +110,8 @@ class WarmUp:
                 await deferLater(self._clock, STORAGE_RETRY_SECONDS)
             else:
                 self._outage.worked()
-                return told
+                return result
 
     def _is_full(self) -> bool:
-        bound = self._keyspace.maxmemory
-        return bool(bound) and self._keyspace.used_bytes() > bound * _FULL_SHARE
+        limit = self._keyspace.maxmemory
+        return bool(limit) and self._keyspace.used_bytes() > limit * _FULL_SHARE

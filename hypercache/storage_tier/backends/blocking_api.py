@@ -1,4 +1,4 @@
-"""What a backend does in its threads: plain calls that block, behind which `storage_tier.backends.threaded` puts Deferreds."""
+"""Blocking engine interface, which `storage_tier.backends.threaded` wraps in Deferreds."""
 
 from __future__ import annotations
 
@@ -11,37 +11,37 @@ if TYPE_CHECKING:
 
 
 class StorageEngine(Protocol):
-    """A library that blocks, as `hypercache.interfaces.IStorageBackend` names what it does.
+    """Blocking counterpart of `hypercache.interfaces.IStorageBackend`.
 
-    `open`, `write`, `set_floor`, `collect` and `close` are called by one thread, `read`, `scan`, `floors` and `health` by another
-    one, between `open` and `close`. What they raise is a BackendError.
+    The writer thread calls `open`, `write`, `set_floor`, `collect` and `close`. The reader thread calls `read`, `scan`, `floors`
+    and `health`, between `open` and `close`. All methods raise BackendError on failure.
     """
 
     name: str
 
     def open(self) -> None:
-        """Connect, and make what is not there yet."""
+        """Connect, and create missing files or tables."""
 
     def close(self) -> None:
-        """Let go of files and connections."""
+        """Release files and connections."""
 
     def write(self, records: list[StoredRecord]) -> None:
-        """Keep records: one a key, ordered by store and key."""
+        """Store records. There is at most one per key, sorted by store and key."""
 
     def set_floor(self, store: str, stamp: int) -> None:
-        """Have nothing at or under a stamp exist."""
+        """Raise a store's floor: records with this stamp or an earlier one count as deleted."""
 
     def collect(self, before_ms: int, count: int) -> int:
-        """Drop what nobody needs any more; return how much that was."""
+        """Delete a batch of expired and flushed records. Return the amount of work done, 0 if none is left."""
 
     def read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
-        """Return what is known of keys."""
+        """Return the record or tombstone of each key, or None."""
 
     def scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
-        """Return of slots, each from a cursor on, the next cursor and a part."""
+        """For each (slot, cursor), return the next cursor and a page of records."""
 
     def floors(self) -> dict[str, int]:
-        """Return the floors of the stores."""
+        """Return the floor of each store."""
 
     def health(self) -> dict[str, str | int]:
-        """Return what operators see."""
+        """Return status fields for operators."""

@@ -1,4 +1,4 @@
-"""Long values in parts: a server takes none of any length at once, and a part takes no longer for the length of the whole."""
+"""Chunking of large values, so that the size and duration of each request to a server stay limited."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ if TYPE_CHECKING:
     from hypercache.storage_tier.records import StoredRecord
 
 IN_PARTS: Final = Encoded()
-"""Stands in a record whose value is in parts: it is of no type, so that a release that knows no parts takes it for no value."""
+"""Placeholder for a chunked value. It has no type, so releases without chunking do not mistake it for a value."""
 
 _HEAD: Final = struct.Struct(">?Q")
-"""In front of the first part: whether it is `Encoded`, and how many bytes it has."""
+"""Header of the first chunk: whether the value is `Encoded`, and its length in bytes."""
 
 
 def is_long(record: StoredRecord) -> bool:
-    """Say whether a record's value belongs into parts."""
+    """Return whether a record's value must be chunked."""
     return record.value is not None and len(record.value) > STORAGE_PART_BYTES
 
 
 def cut(value: bytes) -> Iterator[bytes]:
-    """Yield a value's parts."""
-    whole = memoryview(value)
-    yield _HEAD.pack(type(value) is Encoded, len(value)) + whole[:STORAGE_PART_BYTES]
-    for at in range(STORAGE_PART_BYTES, len(value), STORAGE_PART_BYTES):
-        yield bytes(whole[at : at + STORAGE_PART_BYTES])
+    """Yield the chunks of a value."""
+    view = memoryview(value)
+    yield _HEAD.pack(type(value) is Encoded, len(value)) + view[:STORAGE_PART_BYTES]
+    for offset in range(STORAGE_PART_BYTES, len(value), STORAGE_PART_BYTES):
+        yield bytes(view[offset : offset + STORAGE_PART_BYTES])
 
 
-def joined(parts: Sequence[bytes]) -> bytes | None:
-    """Return the value whose parts these are; None where some are missing still."""
-    if not parts:
+def joined(chunks: Sequence[bytes]) -> bytes | None:
+    """Reassemble a value, or return None if chunks are missing."""
+    if not chunks:
         return None
-    is_encoded, length = _HEAD.unpack_from(parts[0])
-    if sum(map(len, parts)) != _HEAD.size + length:
+    is_encoded, length = _HEAD.unpack_from(chunks[0])
+    if sum(map(len, chunks)) != _HEAD.size + length:
         return None
-    value = b"".join((memoryview(parts[0])[_HEAD.size :], *parts[1:]))
+    value = b"".join((memoryview(chunks[0])[_HEAD.size :], *chunks[1:]))
     return Encoded(value) if is_encoded else value

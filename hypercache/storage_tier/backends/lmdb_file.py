@@ -1,4 +1,4 @@
-"""LMDB environments that notice when their file is missing, empty or cut off: by itself LMDB begins anew, or kills the process."""
+"""Opens LMDB environments and detects missing, empty or truncated files, on which LMDB would start empty or crash."""
 
 from __future__ import annotations
 
@@ -15,34 +15,34 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-_MARK: Final = "holds-data"
-_MARK_TEXT: Final = """\
+_MARKER: Final = "holds-data"
+_MARKER_TEXT: Final = """\
 The file data.mdb in this folder holds data of HyperCache. As long as this file is beside it, HyperCache does not begin without it.
 To begin anew, remove the whole folder.
 """
 
 
 def open_environment(path: Path, check: Callable[[str], object], *, way_out: str, **options: Any) -> Any:
-    """Open or make an LMDB environment.
+    """Open or create an LMDB environment.
 
-    ``check``: a function of a module that reads all there is in a directory, and raises where something is wrong. It is called
-    where the file is shorter than its pages: those at its end may all be free ones, which LMDB need not write. Raises
-    BackendRefusedError where it cannot be opened, or lacks data that it had.
+    ``check`` is a module-level function that reads the whole environment and raises on corruption. It is called if the file is
+    shorter than its page count, which is valid only if the missing pages are all free. Raises BackendRefusedError if the
+    environment cannot be opened or has lost data.
     """
-    data, mark = path / "data.mdb", path / _MARK
+    data, marker = path / "data.mdb", path / _MARKER
     try:
         path.mkdir(parents=True, exist_ok=True)
-        if mark.exists() and not (data.exists() and data.stat().st_size):
+        if marker.exists() and not (data.exists() and data.stat().st_size):
             what = "is empty" if data.exists() else "is missing"
             raise BackendRefusedError(f"{data} {what}, and there was data in it; {way_out}")
         environment = lmdb.open(str(path), **options)
-        whole = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
-        if data.stat().st_size < whole:
+        full_size = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
+        if data.stat().st_size < full_size:
             environment.close()
-            _lengthen(data, whole, check, way_out)
+            _extend(data, full_size, check, way_out)
             environment = lmdb.open(str(path), **options)
-        if not mark.exists():
-            mark.write_text(_MARK_TEXT)
+        if not marker.exists():
+            marker.write_text(_MARKER_TEXT)
     except (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
         raise BackendRefusedError(f"{data} is damaged ({error}); {way_out}") from None
     except (OSError, lmdb.Error) as error:
@@ -50,16 +50,16 @@ def open_environment(path: Path, check: Callable[[str], object], *, way_out: str
     return environment
 
 
-def _lengthen(data: Path, whole: int, check: Callable[[str], object], way_out: str) -> None:
-    """Have every page of a file be there: to look at one behind its end would be the end of the process."""
+def _extend(data: Path, full_size: int, check: Callable[[str], object], way_out: str) -> None:
+    """Extend the file to its full size and verify it. Reading a mapped page past the end would kill the process."""
     length = data.stat().st_size
-    os.truncate(data, whole)
-    # LMDB ends the process that finds a page of another kind than it expects.
+    os.truncate(data, full_size)
+    # Check in a subprocess, because LMDB aborts on a page of an unexpected type.
     name = check.__name__
     command = [sys.executable, "-c", f"import sys; from {check.__module__} import {name}; {name}(sys.argv[1])", str(data.parent)]
-    looked = subprocess.run(  # noqa: S603 - all of it is our own
+    result = subprocess.run(  # noqa: S603 - no untrusted input
         command, env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}, capture_output=True, text=True, check=False
     )
-    if looked.returncode:
+    if result.returncode:
         os.truncate(data, length)
-        raise BackendRefusedError(f"{data} is cut off: {length} bytes of {whole} are there; {way_out}")
+        raise BackendRefusedError(f"{data} is cut off: {length} bytes of {full_size} are there; {way_out}")

@@ -1,4 +1,4 @@
-"""``postgres``: records in PostgreSQL, or what speaks its protocol."""
+"""The ``postgres`` backend: records in PostgreSQL or a compatible server."""
 
 from __future__ import annotations
 
@@ -27,53 +27,53 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
 
 _NAME_MAX_BYTES: Final = 1024
-"""An entry of PostgreSQL's index must fit a third of a page of 8 KiB."""
+"""A PostgreSQL index entry must fit in a third of an 8 KiB page."""
 
 _LATEST_MS: Final = (1 << 63) - 1
-_LAYOUT_LOCK: Final = 0x68_79_70_65_72
-"""Of two storage nodes that open an empty database at once, one waits for the other."""
+_SCHEMA_LOCK: Final = 0x68_79_70_65_72
+"""Advisory lock that serializes table creation by storage nodes that start at the same time."""
 
 _PARTS: Final = "hypercache_parts"
 _BEFORE_ALL: Final = (-1, b"")
 _READ_AT_ONCE_COUNT: Final = STORAGE_STATEMENT_BYTES // STORAGE_PART_BYTES
-_place_of: Final = itemgetter(0, 1, 2)
+_primary_key: Final = itemgetter(0, 1, 2)
 
 _Row = tuple[Any, ...]
 
 
 @implementer(IStorageBackendFactory)
 class PostgresBackendFactory:
-    """Makes the backend: ``storage.url``."""
+    """Creates the backend for ``storage.url``."""
 
     name = "postgres"
 
     def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
-        """Return the backend of one storage node. Raises ConfigurationError where the URL is none, or psycopg is missing."""
+        """Return the backend for a storage node. Raises ConfigurationError if the URL is invalid or psycopg is missing."""
         url = server_url(settings.storage.url, ("postgresql://", "postgres://"), "postgresql://USER@HOST/DATABASE")
         try:
-            import psycopg  # noqa: F401 - an extra, and a tenth of a second
+            import psycopg  # noqa: F401 - optional dependency; takes 0.1 s to import
         except ImportError:
             raise ConfigurationError("storage.backend = 'postgres' needs psycopg: pip install 'psycopg[binary]'") from None
         return ThreadedBackend(PostgresEngine(url, timeout_seconds=settings.storage.timeout), reactor)
 
 
 class PostgresEngine:
-    """Records in a database."""
+    """Storage engine on a PostgreSQL database."""
 
     name = "postgres"
 
     def __init__(self, url: str, *, timeout_seconds: float) -> None:
-        # Each thread has its own.
+        # One session per thread.
         self._writing = Session(url, timeout_seconds)
         self._reading = Session(url, timeout_seconds)
-        # How far the sweep under a store's floor has come.
+        # Position of the current sweep: store, floor, and the last (slot, name).
         self._swept: tuple[str, bytes, tuple[int, bytes]] | None = None
-        self._has_parts = True
+        self._has_chunk_table = True
 
     def open(self) -> None:
-        """Connect, and make the tables that are missing."""
+        """Connect, and create missing tables."""
         try:
-            self._writing.run(self._lay_out)
+            self._writing.run(self._create_tables)
         except BackendError:
             self._writing.close()
             raise
@@ -83,23 +83,23 @@ class PostgresEngine:
         self._writing.stop()
         self._reading.stop()
 
-    def _lay_out(self) -> None:
+    def _create_tables(self) -> None:
         missing = self._missing_tables()
         if not missing:
-            # Whoever may not make tables need not.
+            # A user without the CREATE privilege can still use existing tables.
             return
         import psycopg
 
         try:
             with self._writing.transaction():
-                self._writing.execute("SELECT pg_advisory_xact_lock(%b)", _LAYOUT_LOCK)
+                self._writing.execute("SELECT pg_advisory_xact_lock(%b)", _SCHEMA_LOCK)
                 for table in missing:
                     for statement in sql.LAYOUT[table]:
                         self._writing.execute(statement)
         except psycopg.errors.InsufficientPrivilege as error:
             if missing == [_PARTS]:
-                # Tables of an earlier release: long values stay whole, as they were there.
-                self._has_parts = False
+                # Tables from an earlier release: keep storing large values unchunked.
+                self._has_chunk_table = False
                 return
             user, schema = self._writing.execute("SELECT current_user, coalesce(current_schema(), 'public')").fetchone()
             raise BackendRefusedError(
@@ -114,44 +114,44 @@ class PostgresEngine:
     # Writing
 
     def write(self, records: list[StoredRecord]) -> None:
-        """Keep records, some with each statement: one takes no longer for all that waits."""
+        """Store records in statements of limited size, so that each fits the timeout however many are waiting."""
         rows: list[_Row] = []
         size = 0
         for record in records:
-            if self._has_parts and is_long(record):
-                self._writing.run(partial(self._write_long, record))
+            if self._has_chunk_table and is_long(record):
+                self._writing.run(partial(self._write_chunked, record))
                 continue
             rows.append(_row(record))
             size += len(record.key) + len(record.value or b"")
             if len(rows) >= STORAGE_STATEMENT_COUNT or size >= STORAGE_STATEMENT_BYTES:
-                self._writing.run(partial(self._write_some, rows))
+                self._writing.run(partial(self._write_rows, rows))
                 rows, size = [], 0
         if rows:
-            self._writing.run(partial(self._write_some, rows))
+            self._writing.run(partial(self._write_rows, rows))
 
-    def _write_some(self, rows: list[_Row]) -> int:
-        # In the order of the index: whoever writes the same keys at the same time waits, and never crosswise.
-        rows.sort(key=_place_of)
+    def _write_rows(self, rows: list[_Row]) -> int:
+        # Lock rows in index order, so that concurrent writers of the same keys cannot deadlock.
+        rows.sort(key=_primary_key)
         written: int = self._writing.execute(sql.WRITE, *(list(column) for column in zip(*rows, strict=True))).rowcount
         return written
 
-    def _write_long(self, record: StoredRecord) -> None:
+    def _write_chunked(self, record: StoredRecord) -> None:
         row = _row(replace(record, value=IN_PARTS))
-        store, slot, name = _place_of(row)
+        store, slot, name = _primary_key(row)
         with self._writing.transaction():
-            if self._write_some([row]):
-                for number, part in enumerate(cut(record.value or b"")):
-                    self._writing.execute(sql.WRITE_PART, store, slot, name, stamp_bytes(record.stamp), number, part)
+            if self._write_rows([row]):
+                for number, chunk in enumerate(cut(record.value or b"")):
+                    self._writing.execute(sql.WRITE_PART, store, slot, name, stamp_bytes(record.stamp), number, chunk)
 
     def set_floor(self, store: str, stamp: int) -> None:
         """Raise a store's floor."""
         self._writing.run(lambda: self._writing.execute(sql.RAISE, store, stamp_bytes(stamp)))
 
     def collect(self, before_ms: int, count: int) -> int:
-        """Drop what is due, then a part of what is under floors, then parts of values that are gone."""
-        return self._writing.run(partial(self._drop_some, before_ms, count))
+        """Delete a batch of expired records; failing that, of records below a floor; failing that, of orphaned chunks."""
+        return self._writing.run(partial(self._collect_batch, before_ms, count))
 
-    def _drop_some(self, before_ms: int, count: int) -> int:
+    def _collect_batch(self, before_ms: int, count: int) -> int:
         execute = self._writing.execute
         done: int = execute(sql.DROP_DUE, before_ms, count).rowcount
         if done:
@@ -160,12 +160,12 @@ class PostgresEngine:
         if unswept is not None:
             store, floor = unswept
             return self._sweep(store, floor, count)
-        return execute(sql.DROP_PARTS, count).rowcount if self._has_parts else 0
+        return execute(sql.DROP_PARTS, count).rowcount if self._has_chunk_table else 0
 
     def _sweep(self, store: str, floor: bytes, count: int) -> int:
         begin = self._swept[2] if self._swept is not None and self._swept[:2] == (store, floor) else _BEFORE_ALL
         rows = self._writing.execute(sql.NEXT_PIECE, store, *begin, count).fetchall()
-        old = [(slot, name) for of, slot, name, stamp in rows if of == store and stamp <= floor]
+        old = [(slot, name) for row_store, slot, name, stamp in rows if row_store == store and stamp <= floor]
         if old:
             self._writing.execute(sql.DROP_UNDER, *(list(column) for column in zip(*old, strict=True)), store, floor)
         if len(rows) < count or rows[-1][0] != store:
@@ -173,24 +173,24 @@ class PostgresEngine:
             self._swept = None
         else:
             self._swept = (store, floor, rows[-1][1:3])
-        # Other stores may be unswept as well.
+        # Always report progress: other stores may still need sweeping.
         return count
 
     # Reading
 
     def read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
-        """Return what is known of keys."""
+        """Return the record or tombstone of each key, or None."""
         return self._reading.run(partial(self._read, store, keys), reads=True)
 
     def _read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
         names = [short_name(key, _NAME_MAX_BYTES) for key in keys]
         rows = self._reading.execute(sql.READ, [slot_of(key) for key in keys], names, store, store).fetchall()
-        key_named = dict(zip(names, keys, strict=True))
-        found = self._whole(store, [(key_named[name], *rest) for name, *rest in rows])
+        key_by_name = dict(zip(names, keys, strict=True))
+        found = self._complete_records(store, [(key_by_name[name], *rest) for name, *rest in rows])
         return [found.get(key) for key in keys]
 
     def scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
-        """Return parts of slots; a cursor is the last name of the part before."""
+        """Return a page of each slot. A cursor is the last name of the previous page."""
         return self._reading.run(partial(self._scan, store, places, count), reads=True)
 
     def _scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
@@ -198,13 +198,13 @@ class PostgresEngine:
         listed: list[list[tuple[bytes, _Row]]] = [[] for _ in places]
         for place, name, key, *rest in self._reading.execute(sql.SCAN, slots, cursors, store, store, count).fetchall():
             listed[place - 1].append((name, (key if key is not None else name[1:], *rest)))
-        found = self._whole(store, [row for part in listed for _, row in part])
+        found = self._complete_records(store, [row for part in listed for _, row in part])
         return [
             (part[-1][0] if len(part) == count else b"", [found[key] for _, (key, *_) in part if key in found]) for part in listed
         ]
 
-    def _whole(self, store: str, rows: list[_Row]) -> dict[bytes, StoredRecord]:
-        """Return the records of rows (key, value if it is short, its length, deadline, stamp) by key, with all of their values."""
+    def _complete_records(self, store: str, rows: list[_Row]) -> dict[bytes, StoredRecord]:
+        """Build records by key from rows (key, value if small, length, deadline, stamp), fetching the large values."""
         found: dict[bytes, StoredRecord] = {}
         longer: list[bytes] = []
         size = 0
@@ -221,24 +221,24 @@ class PostgresEngine:
             found |= self._read_longer(store, longer)
         for key, record in found.items():
             if type(record.value) is Encoded and record.value == IN_PARTS:
-                found[key] = self._joined(record)
+                found[key] = self._read_chunked(record)
         return found
 
     def _read_longer(self, store: str, keys: list[bytes]) -> dict[bytes, StoredRecord]:
-        key_named = {short_name(key, _NAME_MAX_BYTES): key for key in keys}
-        rows = self._reading.execute(sql.READ_LONGER, list(map(slot_of, keys)), list(key_named), store).fetchall()
-        return {(key := key_named[name]): _record(store, key, *rest) for name, *rest in rows}
+        key_by_name = {short_name(key, _NAME_MAX_BYTES): key for key in keys}
+        rows = self._reading.execute(sql.READ_LONGER, list(map(slot_of, keys)), list(key_by_name), store).fetchall()
+        return {(key := key_by_name[name]): _record(store, key, *rest) for name, *rest in rows}
 
-    def _joined(self, record: StoredRecord) -> StoredRecord:
-        """Return a record with its value, which is in parts."""
+    def _read_chunked(self, record: StoredRecord) -> StoredRecord:
+        """Return the record with its chunked value reassembled."""
         name = short_name(record.key, _NAME_MAX_BYTES)
         place = record.store, slot_of(record.key), name, stamp_bytes(record.stamp)
-        parts: list[bytes] = []
-        while found := self._reading.execute(sql.READ_PARTS, *place, len(parts), _READ_AT_ONCE_COUNT).fetchall():
-            parts += [part for (part,) in found]
-        value = joined(parts)
+        chunks: list[bytes] = []
+        while found := self._reading.execute(sql.READ_PARTS, *place, len(chunks), _READ_AT_ONCE_COUNT).fetchall():
+            chunks += [chunk for (chunk,) in found]
+        value = joined(chunks)
         if value is None:
-            # Whoever asks again finds what has taken its place.
+            # A retry will find the new value.
             raise BackendUnavailableError(
                 f"postgres: the value of {record.key[:64]!r} in {record.store} was replaced as it was read"
             )
@@ -250,7 +250,7 @@ class PostgresEngine:
         return {store: int.from_bytes(stamp, "big") for store, stamp in rows}
 
     def health(self) -> dict[str, str | int]:
-        """Return about how much there is, as of the server's last look."""
+        """Return the server version and the server's estimate of the record count."""
         (count,) = self._reading.run(lambda: self._reading.execute(sql.ABOUT_COUNT).fetchone(), reads=True)
         return {"server_version": self._reading.server_version, "records": count}
 
@@ -264,7 +264,7 @@ def _row(record: StoredRecord) -> _Row:
         name,
         None if key_of(name) is not None else key,
         record.value,
-        # Below 0 that of a value that is no string: a release that knows no others cannot take it for one.
+        # A negative deadline marks a non-string value, so that string-only releases do not read it as a string.
         min(record.deadline, _LATEST_MS) if type(record.value) is not Encoded else ~min(record.deadline, _LATEST_MS),
         stamp_bytes(record.stamp),
         min(record.due_ms, _LATEST_MS) or None,

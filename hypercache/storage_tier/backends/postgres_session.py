@@ -1,7 +1,7 @@
-"""A thread's own connection to PostgreSQL: as long as anything answers there, its statements are answered or fail in time.
+"""Per-thread PostgreSQL connection with reconnects and a statement timeout.
 
-Between it and the server there may be a pooler that gives each transaction another one of its connections. So a session leaves
-nothing behind that a later statement relies on, or that somebody else's would suffer from: prepared statements, settings, tables.
+A transaction pooler may give each transaction a different server connection. A session therefore keeps no server-side state: no
+prepared statements, settings or temporary tables.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     Done = TypeVar("Done")
 
 _CANCELLING_SECONDS: Final = 1.0
-"""How long a server may take to give a statement up, before its connection is cut."""
+"""How long the server may take to cancel a statement before the connection is aborted."""
 
 _CHECKED_SECONDS: Final = 1.0
-"""For how long a server that took writes is believed to still be the one that does."""
+"""Interval between checks that the server is still the writable primary."""
 
-_SETTLED: Final = (
+_PERMANENT_ERRORS: Final = (
     "does not exist",
     "no such database",
     "no such user",
@@ -37,33 +37,33 @@ _SETTLED: Final = (
     "no password supplied",
     "invalid connection option",
 )
-"""Words of a server that refuses a connection for good; libpq hands no code on. What says it in another language is tried again."""
+"""Messages of permanent connection failures; libpq exposes no error code. Localized messages count as retryable."""
 
 
 class Session:
-    """A connection that is made when it is needed, and made anew when it was lost."""
+    """A connection that is opened on demand and reopened after a loss."""
 
     def __init__(self, url: str, timeout_seconds: float) -> None:
         self._url = url
         self._timeout_seconds = timeout_seconds
         self._connection: Any = None
         self._checked_at = 0.0
-        self._watch = _Watch(timeout_seconds)
+        self._watchdog = _Watchdog(timeout_seconds)
 
     def run(self, work: Callable[[], Done], *, reads: bool = False) -> Done:
-        """Do work that may be done twice: where the connection was lost since it was last used, it is done over a new one.
+        """Run idempotent ``work``. If the connection has been lost since its last use, retry once on a new one.
 
-        Raises BackendError where the server did not do it.
+        Raises BackendError on failure.
         """
         import psycopg
 
-        self._watch.ended = False
-        with self._faults():
+        self._watchdog.ended = False
+        with self._translate_errors():
             if self._connection is not None and not self._connection.closed:
                 try:
                     return self._checked(work) if reads else work()
                 except psycopg.Error as error:
-                    if self._watch.ended or not (
+                    if self._watchdog.ended or not (
                         self._connection.closed or isinstance(error, psycopg.errors.ReadOnlySqlTransaction)
                     ):
                         raise
@@ -72,13 +72,13 @@ class Session:
             return work()
 
     def execute(self, query: str, *parameters: Any) -> Any:
-        """Execute one statement and return its cursor; within `run` alone."""
-        with self._watch.over(self._connection):
+        """Execute one statement and return its cursor. Call this only inside `run`."""
+        with self._watchdog.over(self._connection):
             return self._connection.execute(query, parameters or None, binary=True)
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Have statements take effect together, or not at all."""
+        """Run the enclosed statements in one transaction."""
         import psycopg
 
         self.execute("BEGIN")
@@ -92,9 +92,9 @@ class Session:
             raise
 
     def stop(self) -> None:
-        """Disconnect for good."""
+        """Disconnect and stop the watchdog thread."""
         self.close()
-        self._watch.stop()
+        self._watchdog.stop()
 
     def close(self) -> None:
         """Disconnect."""
@@ -104,11 +104,11 @@ class Session:
 
     @property
     def server_version(self) -> int:
-        """The server's version, as libpq tells it."""
+        """The server version, as reported by libpq."""
         version: int = self._connection.info.server_version
         return version
 
-    # Inside
+    # Internals
 
     def _checked(self, work: Callable[[], Done]) -> Done:
         import psycopg
@@ -124,50 +124,50 @@ class Session:
         import psycopg
 
         seconds = self._timeout_seconds
-        own = {
-            # Of several servers the one that takes writes; the others may be behind.
+        defaults = {
+            # With several hosts, pick the primary: standbys may lag.
             "target_session_attrs": os.environ.get("PGTARGETSESSIONATTRS", "read-write"),
             "connect_timeout": max(int(seconds), 2),
             "keepalives_idle": max(int(seconds), 1),
             "tcp_user_timeout": int(seconds * 1000),
         }
         given = psycopg.conninfo.conninfo_to_dict(self._url)
-        # Whatever the database is encoded in, what comes from there is text.
-        options: Any = own | given | {"client_encoding": "UTF8"}
+        # Receive text as str whatever the database encoding is.
+        options: Any = defaults | given | {"client_encoding": "UTF8"}
         self._checked_at = time.monotonic()
         return psycopg.connect(**options, autocommit=True, prepare_threshold=None)
 
     @contextmanager
-    def _faults(self) -> Iterator[None]:
-        """Raise what psycopg raises as errors of a backend."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Translate psycopg errors to backend errors."""
         import psycopg
 
         try:
             yield
         except psycopg.Error as error:
-            if self._watch.ended:
+            if self._watchdog.ended:
                 self.close()
                 raise BackendUnavailableError(f"postgres: no answer within {self._timeout_seconds:g} seconds") from None
             if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
                 self.close()
                 raise BackendUnavailableError(f"postgres: {error}") from None
-            # Lost or refused connections, deadlocks, a full disk, a server that starts or stops.
-            passes = isinstance(error, psycopg.OperationalError) and (self._connection is not None or not _is_settled(error))
-            raise (BackendUnavailableError if passes else BackendRefusedError)(f"postgres: {error}") from None
+            # Retryable: lost or refused connections, deadlocks, a full disk, a server that is starting or stopping.
+            retryable = isinstance(error, psycopg.OperationalError) and (self._connection is not None or not _is_permanent(error))
+            raise (BackendUnavailableError if retryable else BackendRefusedError)(f"postgres: {error}") from None
 
 
-def _is_settled(error: Exception) -> bool:
-    """Say whether a server refuses a connection for a reason that an operator must see to."""
-    return any(words in str(error) for words in _SETTLED)
+def _is_permanent(error: Exception) -> bool:
+    """Return whether a connection failure is permanent and needs an operator."""
+    return any(words in str(error) for words in _PERMANENT_ERRORS)
 
 
-class _Watch:
-    """Ends statements that take too long, from a thread of its own: a server that has stopped never tells."""
+class _Watchdog:
+    """Watchdog thread that ends slow statements. A server-side timeout would not work on a hung server."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        # What is under way: until when it may take, and on which connection.
-        self._under_way: tuple[float, Any] | None = None
+        # Deadline and connection of the running statement.
+        self._running: tuple[float, Any] | None = None
         self._changed = threading.Condition()
         self._begun = threading.Event()
         self._thread: threading.Thread | None = None
@@ -176,21 +176,21 @@ class _Watch:
 
     @contextmanager
     def over(self, connection: Any) -> Iterator[None]:
-        """Watch over a statement."""
+        """Apply the timeout to the enclosed statement."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._look, name="postgres-watch", daemon=True)
             self._thread.start()
-        self._under_way = (time.monotonic() + self._seconds, connection)
+        self._running = (time.monotonic() + self._seconds, connection)
         self._begun.set()
         try:
             yield
         finally:
             with self._changed:
-                self._under_way = None
+                self._running = None
                 self._changed.notify()
 
     def stop(self) -> None:
-        """Watch over nothing any more."""
+        """Stop the thread."""
         self._stopped = True
         self._begun.set()
 
@@ -198,27 +198,27 @@ class _Watch:
         while not self._stopped:
             self._begun.wait()
             self._begun.clear()
-            while (under_way := self._under_way) is not None:
-                left = under_way[0] - time.monotonic()
-                if left > 0:
-                    # It may be over long before: then the next one is looked at.
-                    time.sleep(left)
+            while (running := self._running) is not None:
+                remaining = running[0] - time.monotonic()
+                if remaining > 0:
+                    # The statement usually ends much earlier; the loop then checks whichever one is running.
+                    time.sleep(remaining)
                 else:
-                    self._end(under_way)
+                    self._cancel(running)
 
-    def _end(self, under_way: tuple[float, Any]) -> None:
-        """Ask the server to give a statement up, so that it holds no locks; cut the connection where that does not help."""
+    def _cancel(self, running: tuple[float, Any]) -> None:
+        """Cancel the statement so that it releases its locks. If that fails, shut the socket down."""
         import psycopg
 
-        connection = under_way[1]
+        connection = running[1]
         with self._changed:
-            if self._under_way is not under_way:
+            if self._running is not running:
                 return
             self.ended = True
             with suppress(psycopg.Error):
                 if psycopg.capabilities.has_cancel_safe():
                     connection.cancel_safe(timeout=_CANCELLING_SECONDS)
-            if not self._changed.wait_for(lambda: self._under_way is not under_way, _CANCELLING_SECONDS):
-                with suppress(psycopg.Error, OSError), socket.socket(fileno=os.dup(connection.fileno())) as wire:
-                    wire.shutdown(socket.SHUT_RDWR)
-                self._changed.wait_for(lambda: self._under_way is not under_way, _CANCELLING_SECONDS)
+            if not self._changed.wait_for(lambda: self._running is not running, _CANCELLING_SECONDS):
+                with suppress(psycopg.Error, OSError), socket.socket(fileno=os.dup(connection.fileno())) as sock:
+                    sock.shutdown(socket.SHUT_RDWR)
+                self._changed.wait_for(lambda: self._running is not running, _CANCELLING_SECONDS)

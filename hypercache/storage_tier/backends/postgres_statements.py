@@ -1,8 +1,8 @@
-"""What is said to PostgreSQL: the tables, and statements that do one thing each.
+"""SQL schema and statements of the PostgreSQL backend.
 
-A record stands under store, slot and name; keys are bounded in an index, so that a long one stands under its digest, with itself
-in a column of its own. Stamps are 16 bytes, whose order is theirs. How long values are is not known before they are read: long ones
-are asked for by themselves, so that no statement takes longer than it may.
+A record's primary key is (store, slot, name). Index entries have a size limit, so a long key is indexed by its digest and stored in
+a separate column. Stamps are 16 bytes that sort in stamp order. Value sizes are unknown before a read, so large values are fetched
+by separate statements to stay within the timeout.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ CREATE TABLE IF NOT EXISTS hypercache_parts (
     PRIMARY KEY (store, slot, name, stamp, number)
 )
 """,
-        # It is not tried whether they can be compressed, which takes longer than to write them.
+        # Disable compression, which takes longer than writing the chunks.
         "ALTER TABLE hypercache_parts ALTER value SET STORAGE EXTERNAL",
     ),
 }
-"""By table, the statements that make it."""
+"""The statements that create each table."""
 
 MISSING: Final = "SELECT name FROM unnest(%b::text[]) AS wanted (name) WHERE to_regclass(name) IS NULL"
 WRITE: Final = """
@@ -95,7 +95,7 @@ DELETE FROM hypercache_records WHERE (store, slot, name) IN (
 )
 """
 UNSWEPT: Final = "SELECT store, stamp FROM hypercache_floors WHERE unswept ORDER BY store LIMIT 1"
-# Along the primary key, a piece at a time: where little is under a floor, to look for that alone would go through everything.
+# Page along the primary key: if few records are below the floor, filtering for them would scan the whole table at once.
 NEXT_PIECE: Final = """
 SELECT store, slot, name, stamp FROM hypercache_records WHERE (store, slot, name) > (%b, %b, %b) ORDER BY store, slot, name LIMIT %b
 """
@@ -116,5 +116,5 @@ FLOORS: Final = "SELECT store, stamp FROM hypercache_floors"
 
 
 def script() -> str:
-    """Return what makes the tables, for whoever has the right to."""
+    """Return the SQL that creates the tables, for an administrator to run."""
     return "".join(f"{statement.strip()};\n" for statements in LAYOUT.values() for statement in statements)

@@ -1,8 +1,8 @@
-"""``redis``: records in a Redis or Valkey server, or in a cluster of them.
+"""The ``redis`` backend: records in a Redis or Valkey server or cluster.
 
-Of every record there is a string, and an entry in the sorted set of its store's slot, whose score is the time at which it is due.
-Names hold the slot as a hash tag, so that a slot lies on one server of a cluster whole, and one script may reach its keys. A long
-value lies beside its record, in the fields of a hash.
+Each record is a string key plus a member of a sorted set per store and slot, scored by the time at which it can be collected. Key
+names contain the slot as a hash tag, so a whole slot is on one server and one script can access it. A large value is stored in
+chunks, as the fields of a separate hash.
 """
 
 from __future__ import annotations
@@ -36,32 +36,32 @@ _STORES: Final = b"hc:stores"
 _CLUSTER: Final = "+cluster://"
 _SCHEMES: Final = ("redis://", "rediss://", "unix://", "redis+cluster://", "rediss+cluster://")
 _LATEST_EXPIRY_MS: Final = 1 << 52
-"""Sorted sets have floating-point scores, and Redis refuses times of expiry near the end of its integers."""
+"""Scores are floating-point numbers, and Redis rejects expiry times near its integer limit."""
 
-_KEEPING: Final = "noeviction"
-"""The one policy (maxmemory-policy) under which a server keeps what it has taken."""
+_SAFE_POLICY: Final = "noeviction"
+"""The only maxmemory-policy under which the server never drops records."""
 
 _SLOTS_PER_COLLECTION: Final = 256
-_BUSY: Final = ("OOM", "MISCONF", "READONLY", "NOREPLICAS", "BUSY", "LOADING", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN")
-"""Errors of a server that pass."""
+_TRANSIENT_ERRORS: Final = ("OOM", "MISCONF", "READONLY", "NOREPLICAS", "BUSY", "LOADING", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN")
+"""Prefixes of transient server errors."""
 
 _STAMP: Final = b"stamp"
 _PARTS_AT_ONCE_COUNT: Final = STORAGE_STATEMENT_BYTES // STORAGE_PART_BYTES
 _UPLOAD_MS: Final = 3_600_000
-"""How long parts stay that nobody has made a record of: who wrote them has died."""
+"""TTL of an incomplete upload, which removes the chunks of a writer that died."""
 
 
 @implementer(IStorageBackendFactory)
 class RedisBackendFactory:
-    """Makes the backend: ``storage.url``."""
+    """Creates the backend for ``storage.url``."""
 
     name = "redis"
 
     def backend(self, settings: Settings, reactor: Any) -> ThreadedBackend:
-        """Return the backend of one storage node. Raises ConfigurationError where the URL is none, or redis-py is missing."""
+        """Return the backend for a storage node. Raises ConfigurationError if the URL is invalid or redis-py is missing."""
         url = server_url(settings.storage.url, _SCHEMES, "redis://:PASSWORD@HOST:PORT/0")
         try:
-            import redis  # noqa: F401 - an extra, and half a tenth of a second
+            import redis  # noqa: F401 - optional dependency; takes 0.05 s to import
         except ImportError:
             raise ConfigurationError("storage.backend = 'redis' needs redis-py: pip install redis") from None
         engine = RedisEngine(
@@ -71,17 +71,17 @@ class RedisBackendFactory:
 
 
 class RedisEngine:
-    """Records in a server, or in a cluster."""
+    """Storage engine on a Redis server or cluster."""
 
     name = "redis"
 
     def __init__(self, url: str, *, timeout_seconds: float, retention_ms: int) -> None:
         self._clustered = _CLUSTER in url
-        self._url = url.replace(_CLUSTER, "://")  # where it is; ``redis+cluster://`` of any of a cluster's servers
+        self._url = url.replace(_CLUSTER, "://")  # for a cluster, any one of its servers
         self._timeout_seconds = timeout_seconds
         self._retention_ms = retention_ms
         self._known_stores: set[str] = set()
-        # What the round of collecting has still to look at: stores, each with the floor to sweep under, and the next slot.
+        # Remaining work of this collection cycle: the stores, each with its floor to sweep, and the next slot.
         self._round: list[tuple[str, bytes]] = []
         self._next_slot = 0
 
@@ -95,9 +95,9 @@ class RedisEngine:
         cls: Any = redis.cluster.RedisCluster if self._clustered else redis.Redis
         options: dict[str, Any] = {"socket_timeout": self._timeout_seconds, "socket_connect_timeout": self._timeout_seconds}
         if not self._clustered:
-            # A connection that a restart has ended is made anew; a server that does not answer is not asked twice.
+            # Retry once on a connection closed by a restart, but not after a timeout.
             options["retry"] = Retry(NoBackoff(), 1, supported_errors=(redis.ConnectionError,))
-        with self._faults():
+        with self._translate_errors():
             self._client = cls.from_url(self._url, **options)
             self._client.ping()
 
@@ -108,9 +108,9 @@ class RedisEngine:
     # Writing
 
     def write(self, records: list[StoredRecord]) -> None:
-        """Keep records: scripts that compare stamps at the server, in one pipeline."""
+        """Store records with one pipeline of scripts that compare stamps on the server."""
         for store in {record.store for record in records} - self._known_stores:
-            with self._faults():
+            with self._translate_errors():
                 self._client.sadd(_STORES, store.encode())
             self._known_stores.add(store)
         short = [record for record in records if not is_long(record)]
@@ -118,16 +118,16 @@ class RedisEngine:
             self._pipelined([("EVAL", lua.WRITE, len(keys), *keys, *arguments) for keys, arguments in self._scripts(short)])
         for record in records:
             if is_long(record):
-                self._write_long(record)
+                self._write_chunked(record)
 
-    def _write_long(self, record: StoredRecord) -> None:
-        """Keep a value in parts: under a name that nobody reads until all are there."""
+    def _write_chunked(self, record: StoredRecord) -> None:
+        """Upload a value in chunks under a temporary name, and rename it when it is complete."""
         slot, stamp = slot_of(record.key), stamp_bytes(record.stamp)
-        name, parts = _record_name(record.store, slot, record.key), _parts_name(record.store, slot, record.key)
+        name, parts = _record_name(record.store, slot, record.key), _chunks_name(record.store, slot, record.key)
         upload = b"hcu%b%b" % (parts[3:], stamp)
         self._pipelined([("DEL", upload), ("HSET", upload, _STAMP, stamp), ("PEXPIRE", upload, _UPLOAD_MS)])
-        for number, part in enumerate(cut(record.value or b"")):
-            self._pipelined([("HSET", upload, number, part)])
+        for number, chunk in enumerate(cut(record.value or b"")):
+            self._pipelined([("HSET", upload, number, chunk)])
         data = pack(replace(record, value=IN_PARTS))
         due = min(record.due_ms, _LATEST_EXPIRY_MS)
         keys = name, _index_name(record.store, slot), parts, upload
@@ -135,12 +135,12 @@ class RedisEngine:
 
     def set_floor(self, store: str, stamp: int) -> None:
         """Raise a store's floor."""
-        with self._faults():
+        with self._translate_errors():
             self._client.sadd(_STORES, store.encode())
             self._client.eval(lua.RAISE, 1, _FLOORS, store.encode(), stamp_bytes(stamp))
 
     def collect(self, before_ms: int, count: int) -> int:
-        """Look at some slots of a store; return how many, 0 at the end of a round over all of them."""
+        """Collect garbage in a range of one store's slots. Return the number of slots, or 0 at the end of a full cycle."""
         if not self._round:
             self._begin_round()
         if not self._round:
@@ -154,14 +154,14 @@ class RedisEngine:
         if slots.stop < SLOTS:
             return len(slots)
         if unswept:
-            with self._faults():
+            with self._translate_errors():
                 self._client.eval(lua.RAISE, 1, _SWEPT, store.encode(), unswept)
         self._round.pop()
         self._next_slot = 0
         return len(slots) if self._round else 0
 
     def _scripts(self, records: list[StoredRecord]) -> Iterator[tuple[list[bytes], list[bytes | int]]]:
-        """Yield keys and arguments of the scripts that write: in a cluster one a slot, and none that keeps a server long."""
+        """Yield the keys and arguments of write scripts. Each is limited in size and, in a cluster, to one slot."""
         if self._clustered:
             records = sorted(records, key=lambda record: slot_of(record.key))
         keys: list[bytes] = []
@@ -187,7 +187,7 @@ class RedisEngine:
         return min(record.deadline + self._retention_ms, _LATEST_EXPIRY_MS)
 
     def _begin_round(self) -> None:
-        with self._faults():
+        with self._translate_errors():
             stores = self._client.smembers(_STORES)
             floors, swept = self._client.hgetall(_FLOORS), self._client.hgetall(_SWEPT)
         for store in sorted(stores):
@@ -210,7 +210,9 @@ class RedisEngine:
     def _sweep(self, store: str, slots: range, floor: bytes, count: int) -> None:
         cursors = dict.fromkeys(slots, 0)
         while cursors:
-            found = self._pipelined([("ZSCAN", _index_name(store, slot), at, "COUNT", count) for slot, at in cursors.items()])
+            found = self._pipelined(
+                [("ZSCAN", _index_name(store, slot), position, "COUNT", count) for slot, position in cursors.items()]
+            )
             drops = [
                 ("EVAL", lua.DROP_UNDER, 2, _record_name(store, slot, member), _index_name(store, slot), member, floor)
                 for slot, (_, members) in zip(cursors, found, strict=True)
@@ -218,78 +220,80 @@ class RedisEngine:
             ]
             if drops:
                 self._pipelined(drops)
-            cursors = {slot: int(at) for slot, (at, _) in zip(cursors, found, strict=True) if int(at)}
+            cursors = {slot: int(position) for slot, (position, _) in zip(cursors, found, strict=True) if int(position)}
 
     # Reading
 
     def read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
-        """Return what is known of keys."""
+        """Return the record or tombstone of each key, or None."""
         if not keys:
             return []
-        asked = [("GET", _record_name(store, slot_of(key), key)) for key in keys]
-        floor, *found = self._pipelined([("HGET", _FLOORS, store.encode()), *asked])
-        return [self._whole(_above(floor, store, key, data)) for key, data in zip(keys, found, strict=True)]
+        gets = [("GET", _record_name(store, slot_of(key), key)) for key in keys]
+        floor, *found = self._pipelined([("HGET", _FLOORS, store.encode()), *gets])
+        return [self._with_full_value(_above(floor, store, key, data)) for key, data in zip(keys, found, strict=True)]
 
-    def _whole(self, record: StoredRecord | None) -> StoredRecord | None:
-        """Return a record with its value, which may be in parts."""
+    def _with_full_value(self, record: StoredRecord | None) -> StoredRecord | None:
+        """Return the record, with its value reassembled if it is chunked."""
         if record is None or type(record.value) is not Encoded or record.value != IN_PARTS:
             return record
-        name = _parts_name(record.store, slot_of(record.key), record.key)
+        name = _chunks_name(record.store, slot_of(record.key), record.key)
         parts: list[bytes] = []
         while (value := joined(parts)) is None:
             numbers = range(len(parts), len(parts) + _PARTS_AT_ONCE_COUNT)
             ((stamp, *found),) = self._pipelined([("HMGET", name, _STAMP, *numbers)])
             if stamp != stamp_bytes(record.stamp) or found[0] is None:
-                # Whoever asks again finds what has taken its place.
+                # A retry will find the new value.
                 raise BackendUnavailableError(
                     f"redis: the value of {record.key[:64]!r} in {record.store} was replaced as it was read"
                 )
-            parts += [part for part in found if part is not None]
+            parts += [chunk for chunk in found if chunk is not None]
         return replace(record, value=value)
 
     def scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
-        """Return parts of slots: two round trips for all of them."""
-        listed = self._pipelined([("ZSCAN", _index_name(store, slot), int(at or b"0"), "COUNT", count) for slot, at in places])
-        parts = [(b"%d" % int(at) if int(at) else b"", _members(members)) for at, members in listed]
+        """Return a page of each slot, using two round trips in total."""
+        listed = self._pipelined(
+            [("ZSCAN", _index_name(store, slot), int(position or b"0"), "COUNT", count) for slot, position in places]
+        )
+        parts = [(b"%d" % int(position) if int(position) else b"", _members(members)) for position, members in listed]
         found = iter(self.read(store, [key for _, keys in parts for key in keys]))
         return [(cursor, [record for record in islice(found, len(keys)) if record is not None]) for cursor, keys in parts]
 
     def floors(self) -> dict[str, int]:
         """Return the floors of the stores that have one."""
-        with self._faults():
+        with self._translate_errors():
             floors = self._client.hgetall(_FLOORS)
         return {store.decode(): int.from_bytes(floor, "big") for store, floor in floors.items()}
 
     def health(self) -> dict[str, str | int]:
-        """Return whether it answers, and a warning where it may drop what it is to keep."""
-        with self._faults():
+        """Check that the server responds, and warn if its eviction policy can drop records."""
+        with self._translate_errors():
             if self._clustered:
-                told = self._client.info("memory", target_nodes=self._client.PRIMARIES)
+                info = self._client.info("memory", target_nodes=self._client.PRIMARIES)
             else:
-                told = self._client.info("memory")
-        servers = [told] if "maxmemory_policy" in told else list(told.values())
-        policies = {server["maxmemory_policy"] for server in servers if server.get("maxmemory")} - {_KEEPING}
+                info = self._client.info("memory")
+        servers = [info] if "maxmemory_policy" in info else list(info.values())
+        policies = {server["maxmemory_policy"] for server in servers if server.get("maxmemory")} - {_SAFE_POLICY}
         health: dict[str, str | int] = {"server": "cluster" if self._clustered else "single"}
         if policies:
             health["warning"] = (
                 f"maxmemory-policy is {' and '.join(sorted(policies))}: redis drops records for good when its memory is full; "
-                f"set it to {_KEEPING}, there (CONFIG SET maxmemory-policy {_KEEPING}) and in its configuration"
+                f"set it to {_SAFE_POLICY}, there (CONFIG SET maxmemory-policy {_SAFE_POLICY}) and in its configuration"
             )
         return health
 
-    # Inside
+    # Internals
 
     def _pipelined(self, commands: list[tuple[Any, ...]]) -> list[Any]:
-        with self._faults():
+        with self._translate_errors():
             pipeline = self._client.pipeline() if self._clustered else self._client.pipeline(transaction=False)
             for command in commands:
                 pipeline.execute_command(*command)
-            answers: list[Any] = pipeline.execute()
-            return answers
+            replies: list[Any] = pipeline.execute()
+            return replies
 
     @contextmanager
-    def _faults(self) -> Iterator[None]:
-        """Raise what redis-py raises as errors of a backend."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Translate redis-py errors to backend errors."""
         import redis.exceptions as faults
 
         try:
@@ -297,19 +301,19 @@ class RedisEngine:
         except (faults.AuthenticationError, faults.AuthorizationError, faults.NoPermissionError) as error:
             raise BackendRefusedError(f"redis: {error}") from None
         except faults.ResponseError as error:
-            # A pipeline tells which command failed, before what the server says.
-            passes = any(word in str(error) for word in _BUSY)
-            raise (BackendUnavailableError if passes else BackendRefusedError)(f"redis: {error}") from None
+            # Search the whole message: a pipeline prefixes the server's error with the failed command.
+            retryable = any(word in str(error) for word in _TRANSIENT_ERRORS)
+            raise (BackendUnavailableError if retryable else BackendRefusedError)(f"redis: {error}") from None
         except (faults.RedisError, OSError) as error:
             raise BackendUnavailableError(f"redis: {error}") from None
 
 
 def _record_name(store: str, slot: int, key: bytes) -> bytes:
-    # With its length the store's name cannot run into the key.
+    # The length prefix keeps the store name and the key unambiguous.
     return b"hc:{%d}:%d:%b:%b" % (slot, len(store), store.encode(), key)
 
 
-def _parts_name(store: str, slot: int, key: bytes) -> bytes:
+def _chunks_name(store: str, slot: int, key: bytes) -> bytes:
     return b"hcp%b" % _record_name(store, slot, key)[2:]
 
 
@@ -317,9 +321,9 @@ def _index_name(store: str, slot: int) -> bytes:
     return b"hci:{%d}:%b" % (slot, store.encode())
 
 
-def _members(answer: Any) -> list[bytes]:
-    """Return the members of a ZSCAN's answer: pairs with their scores, or members and scores in turn."""
-    return [entry[0] for entry in answer] if answer and isinstance(answer[0], tuple | list) else list(answer[::2])
+def _members(reply: Any) -> list[bytes]:
+    """Return the members in a ZSCAN reply, which has either (member, score) pairs or a flat list."""
+    return [entry[0] for entry in reply] if reply and isinstance(reply[0], tuple | list) else list(reply[::2])
 
 
 def _above(floor: bytes | None, store: str, key: bytes, data: bytes | None) -> StoredRecord | None:

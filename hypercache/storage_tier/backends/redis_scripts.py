@@ -1,10 +1,10 @@
-"""What Redis does at one stroke: scripts that compare stamps, and put or drop records with all that belongs to them."""
+"""Lua scripts that compare stamps and atomically write or delete a record with its index entry and chunks."""
 
 from __future__ import annotations
 
 from typing import Final
 
-# Strings are compared byte by byte: Lua's own comparison follows the server's locale.
+# Compare byte by byte, because Lua's string comparison depends on the server's locale.
 _IS_LATER: Final = """
 local function later(a, b)
   for i = 1, 16 do

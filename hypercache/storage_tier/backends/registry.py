@@ -1,4 +1,4 @@
-"""Which backend the settings name."""
+"""Lookup of the configured storage backend."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 
 def built_in_backends() -> tuple[Any, ...]:
-    """Return the factories that HyperCache has itself."""
+    """Return the built-in backend factories."""
     return (LMDBBackendFactory(), RedisBackendFactory(), PostgresBackendFactory())
 
 
 def backend_named(settings: Settings, plugins: Mapping[str, Any], reactor: Any) -> Any:
-    """Return the backend that ``storage.backend`` names, not opened yet.
+    """Return the unopened backend that ``storage.backend`` names.
 
-    Raises ConfigurationError where there is none of that name, or its settings do not suffice.
+    Raises ConfigurationError if the name is unknown or the backend's settings are incomplete.
     """
     factories = {**{factory.name: factory for factory in built_in_backends()}, **plugins}
     return choose("storage.backend", settings.storage.backend, factories).backend(settings, reactor)

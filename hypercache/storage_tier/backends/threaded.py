@@ -1,7 +1,7 @@
-"""A backend whose library blocks: its calls run in two threads, one that writes and one that reads.
+"""Adapter that runs a blocking storage engine in a writer thread and a reader thread.
 
-What is written while a write is under way becomes one write: a commit costs the same for one batch as for twenty. So does a round
-trip, and what is read while a read is under way becomes one read: the more is asked, the less each key costs.
+Writes that arrive during a write are merged into the next one (group commit), because a commit costs about the same for one batch
+as for twenty. Reads are merged in the same way to share a round trip.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
     from hypercache.storage_tier.backends.blocking_api import StorageEngine
 
-    _Asked = tuple[str, Sequence[bytes], Deferred[list[StoredRecord | None]]]
+    _PendingRead = tuple[str, Sequence[bytes], Deferred[list[StoredRecord | None]]]
 
 
 @implementer(IStorageBackend)
 class ThreadedBackend:
-    """Runs a `hypercache.storage_tier.backends.blocking_api.StorageEngine`."""
+    """Implements `IStorageBackend` on a `hypercache.storage_tier.backends.blocking_api.StorageEngine`."""
 
     def __init__(self, engine: StorageEngine, reactor: Any) -> None:
         self.name = engine.name
@@ -38,43 +38,43 @@ class ThreadedBackend:
         self._reactor = reactor
         self._writer: JournalThread | None = None
         self._reader: JournalThread | None = None
-        # Handed in while a write is under way.
+        # Writes submitted while a write is in progress.
         self._gathered: list[tuple[Sequence[StoredRecord], Deferred[None]]] = []
         self._writing = False
-        # Asked for while a read is under way.
-        self._asked: deque[_Asked] = deque()
-        self._asked_count = 0
+        # Reads submitted while a read is in progress.
+        self._pending_reads: deque[_PendingRead] = deque()
+        self._pending_read_keys = 0
         self._reading = False
         self._waiting_bytes = 0
-        # Records that are handed in and not yet kept; at `STORAGE_WRITES_MAX_COUNT` of them, or `STORAGE_WRITES_MAX_BYTES` of
-        # theirs, nothing more is taken.
+        # Records submitted but not yet committed. Writes are rejected at `STORAGE_WRITES_MAX_COUNT` records or
+        # `STORAGE_WRITES_MAX_BYTES` bytes.
         self.waiting_count = 0
-        self.commits = 0  # writes that the engine has made
+        self.commits = 0  # batches committed
 
     def open(self) -> Deferred[None]:
         """Start the threads and open the engine."""
         self._writer = JournalThread(self._reactor, f"{self.name}-writer")
         self._reader = JournalThread(self._reactor, f"{self.name}-reader")
         opening = self._run(self._writer, self._engine.open)
-        opening.addErrback(self._not_opened)
+        opening.addErrback(self._on_open_failed)
         return opening
 
     def close(self) -> Deferred[None]:
-        """Finish what was asked, close the engine and end the threads."""
+        """Finish pending work, close the engine and stop the threads."""
         writer, reader = self._writer, self._reader
         if writer is None or reader is None:
             return succeed(None)
         self._writer = self._reader = None
-        # The reader first: what it was asked is answered before the engine is closed under it.
-        while self._asked:
-            self._read_asked(reader)
+        # Drain the reader first, so that the engine is not closed during a read.
+        while self._pending_reads:
+            self._start_read(reader)
         closing = self._run(reader, lambda: None)
         closing.addCallback(lambda _: self._close_writer(writer))
-        closing.addBoth(self._end_threads, writer, reader)
+        closing.addBoth(self._stop_threads, writer, reader)
         return closing
 
     def write(self, records: Sequence[StoredRecord]) -> Deferred[None]:
-        """Keep records, together with what else is waiting."""
+        """Store records, in one commit with other pending writes."""
         if self._writer is None:
             return fail(_not_open(self.name))
         if self.waiting_count >= STORAGE_WRITES_MAX_COUNT or self._waiting_bytes >= STORAGE_WRITES_MAX_BYTES:
@@ -84,43 +84,43 @@ class ThreadedBackend:
         self._waiting_bytes += _bytes_of(records)
         self._gathered.append((records, done))
         if not self._writing:
-            self._write_gathered(self._writer)
+            self._start_write(self._writer)
         return done
 
     def read(self, store: str, keys: Sequence[bytes]) -> Deferred[list[StoredRecord | None]]:
-        """Look keys up, together with what else is waiting."""
+        """Look up keys, in one batch with other pending reads."""
         if self._reader is None:
             return fail(_not_open(self.name))
-        if self._asked_count >= STORAGE_FETCHES_MAX_COUNT:
-            return fail(BackendUnavailableError(f"{self._asked_count} keys are to be read from {self.name} already"))
+        if self._pending_read_keys >= STORAGE_FETCHES_MAX_COUNT:
+            return fail(BackendUnavailableError(f"{self._pending_read_keys} keys are to be read from {self.name} already"))
         done: Deferred[list[StoredRecord | None]] = Deferred()
-        self._asked_count += len(keys)
-        self._asked.append((store, keys, done))
+        self._pending_read_keys += len(keys)
+        self._pending_reads.append((store, keys, done))
         if not self._reading:
-            self._read_asked(self._reader)
+            self._start_read(self._reader)
         return done
 
     def scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> Deferred[list[tuple[bytes, list[StoredRecord]]]]:
-        """List parts of slots."""
+        """Return a page of each slot."""
         return self._run(self._reader, partial(self._engine.scan, store, list(places), count))
 
     def floors(self) -> Deferred[dict[str, int]]:
-        """Tell the floors."""
+        """Return the floor of each store."""
         return self._run(self._reader, self._engine.floors)
 
     def health(self) -> Deferred[dict[str, str | int]]:
-        """Tell what operators see."""
+        """Return status fields for operators."""
         return self._run(self._reader, self._engine.health)
 
     def set_floor(self, store: str, stamp: int) -> Deferred[None]:
-        """Have nothing at or under a stamp exist in a store."""
+        """Raise a store's floor."""
         return self._run(self._writer, partial(self._engine.set_floor, store, stamp))
 
     def collect(self, before_ms: int, count: int) -> Deferred[int]:
-        """Drop a part of what nobody needs."""
+        """Delete a batch of expired and flushed records."""
         return self._run(self._writer, partial(self._engine.collect, before_ms, count))
 
-    # Inside
+    # Internals
 
     def _run(self, thread: JournalThread | None, work: Callable[[], Any]) -> Deferred[Any]:
         if thread is None:
@@ -132,50 +132,54 @@ class ThreadedBackend:
             return fail(BackendUnavailableError(f"{self.name}: {error}"))
         return done
 
-    def _read_asked(self, reader: JournalThread) -> None:
-        """Read what was asked for first, and what follows of the same store, no more at once than one request may ask for."""
-        asked = [self._asked.popleft()]
-        store, first, _ = asked[0]
+    def _start_read(self, reader: JournalThread) -> None:
+        """Start the oldest pending read, merged with the following ones of the same store up to the size limit."""
+        reads = [self._pending_reads.popleft()]
+        store, first, _ = reads[0]
         count = len(first)
-        while self._asked and self._asked[0][0] == store and count + len(self._asked[0][1]) <= STORAGE_FETCH_MAX_COUNT:
-            asked.append(self._asked.popleft())
-            count += len(asked[-1][1])
+        while (
+            self._pending_reads
+            and self._pending_reads[0][0] == store
+            and count + len(self._pending_reads[0][1]) <= STORAGE_FETCH_MAX_COUNT
+        ):
+            reads.append(self._pending_reads.popleft())
+            count += len(reads[-1][1])
         self._reading = True
-        self._read_together(reader, asked)
+        self._read_batch(reader, reads)
 
-    def _read_together(self, reader: JournalThread, asked: list[_Asked]) -> None:
-        keys = [key for _, some, _ in asked for key in some]
-        self._run(reader, partial(self._engine.read, asked[0][0], keys)).addBoth(self._answer, reader, asked)
+    def _read_batch(self, reader: JournalThread, reads: list[_PendingRead]) -> None:
+        keys = [key for _, batch_keys, _ in reads for key in batch_keys]
+        self._run(reader, partial(self._engine.read, reads[0][0], keys)).addBoth(self._answer, reader, reads)
 
-    def _answer(self, result: Any, reader: JournalThread, asked: list[_Asked]) -> None:
-        if isinstance(result, Failure) and len(asked) > 1 and not _is_retryable(result) and self._reader is not None:
-            # One of them may be at fault: each stands for itself.
-            for each in asked:
-                self._read_together(reader, [each])
+    def _answer(self, result: Any, reader: JournalThread, reads: list[_PendingRead]) -> None:
+        if isinstance(result, Failure) and len(reads) > 1 and not _is_retryable(result) and self._reader is not None:
+            # A single read may have caused the failure: retry each one separately.
+            for each in reads:
+                self._read_batch(reader, [each])
             return
         self._reading = False
-        if self._asked:
-            self._read_asked(reader)
-        at = 0
-        for _, keys, done in asked:
-            self._asked_count -= len(keys)
+        if self._pending_reads:
+            self._start_read(reader)
+        offset = 0
+        for _, keys, done in reads:
+            self._pending_read_keys -= len(keys)
             if isinstance(result, Failure):
                 done.errback(result)
             else:
-                done.callback(result[at : at + len(keys)])
-            at += len(keys)
+                done.callback(result[offset : offset + len(keys)])
+            offset += len(keys)
 
-    def _write_gathered(self, writer: JournalThread) -> None:
+    def _start_write(self, writer: JournalThread) -> None:
         batches, self._gathered = self._gathered, []
         self._writing = True
         records = latest(record for batch, _ in batches for record in batch)
         work = partial(self._engine.write, records) if records else lambda: None
-        self._run(writer, work).addBoth(self._written, writer, batches)
+        self._run(writer, work).addBoth(self._on_written, writer, batches)
 
-    def _written(self, result: Any, writer: JournalThread, batches: list[tuple[Sequence[StoredRecord], Deferred[None]]]) -> None:
+    def _on_written(self, result: Any, writer: JournalThread, batches: list[tuple[Sequence[StoredRecord], Deferred[None]]]) -> None:
         failed = isinstance(result, Failure)
         if failed and len(batches) > 1 and not _is_retryable(result):
-            # One of them may be at fault: each stands for itself.
+            # A single batch may have caused the failure: retry each one separately.
             for batch, done in batches:
                 self._run(writer, partial(self._engine.write, latest(batch))).addBoth(self._settle, batch, done)
         else:
@@ -183,7 +187,7 @@ class ThreadedBackend:
                 self._settle(result, batch, done)
         self._writing = False
         if self._gathered:
-            self._write_gathered(writer)
+            self._start_write(writer)
 
     def _settle(self, result: Any, batch: Sequence[StoredRecord], done: Deferred[None]) -> None:
         self.waiting_count -= len(batch)
@@ -197,30 +201,30 @@ class ThreadedBackend:
     def _close_writer(self, writer: JournalThread) -> Deferred[None]:
         if not self._writing:
             return self._run(writer, self._engine.close)
-        # What is gathered is written behind what is under way, and the engine is closed behind both.
+        # Close the engine after the current write and the pending ones.
         last: Deferred[None] = Deferred()
         self._gathered.append(((), last))
         last.addErrback(lambda _: None)
         return last.addCallback(lambda _: self._run(writer, self._engine.close))
 
-    def _not_opened(self, failure: Failure) -> Failure:
+    def _on_open_failed(self, failure: Failure) -> Failure:
         writer, reader = self._writer, self._reader
         self._writer = self._reader = None
         if writer is not None and reader is not None:
-            self._end_threads(None, writer, reader)
+            self._stop_threads(None, writer, reader)
         return failure
 
-    def _end_threads(self, result: Any, writer: JournalThread, reader: JournalThread) -> Any:
+    def _stop_threads(self, result: Any, writer: JournalThread, reader: JournalThread) -> Any:
         writer.stop()
         reader.stop()
         return result
 
 
-def _tell(done: Deferred[Any], result: Any, fault: BaseException | None) -> None:
-    if fault is None:
+def _tell(done: Deferred[Any], result: Any, error: BaseException | None) -> None:
+    if error is None:
         done.callback(result)
     else:
-        done.errback(Failure(fault))
+        done.errback(Failure(error))
 
 
 def _not_open(name: str) -> BackendUnavailableError:

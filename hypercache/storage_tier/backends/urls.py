@@ -1,4 +1,4 @@
-"""The URL of a server, as people write it: with a password that is not escaped."""
+"""Normalization of ``storage.url``, which may contain an unescaped password."""
 
 from __future__ import annotations
 
@@ -10,38 +10,38 @@ from urllib.parse import quote, urlsplit
 from hypercache.errors import ConfigurationError
 
 _OPTIONS: Final = re.compile(r"\?\w+=")
-_ENDS: Final = frozenset("/?#")
+_DELIMITERS: Final = frozenset("/?#")
 _STRAY_PERCENT: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
 def server_url(url: str, schemes: Iterable[str], example: str) -> str:
-    """Return the URL that ``storage.url`` means.
+    """Validate ``storage.url`` and return it with the user name and password escaped.
 
-    What must be escaped in a user's name or password, and is not, is: ``redis://:a#b@host`` would end at the ``#``. Raises
-    ConfigurationError: it is none; the text has no password in it.
+    Unescaped, ``redis://:a#b@host`` would end at the ``#``. Raises ConfigurationError if the URL is invalid; the message never
+    contains the password.
     """
-    scheme, mark, rest = url.strip().partition("://")
-    if f"{scheme.lower()}{mark}" not in schemes:
-        is_there = "must begin with" if url else "is missing; it begins with"
-        raise ConfigurationError(f"storage.url {is_there} one of {', '.join(schemes)}, as in {example}")
-    meant = f"{scheme.lower()}://{_escaped(rest)}"
+    scheme, separator, rest = url.strip().partition("://")
+    if f"{scheme.lower()}{separator}" not in schemes:
+        problem = "must begin with" if url else "is missing; it begins with"
+        raise ConfigurationError(f"storage.url {problem} one of {', '.join(schemes)}, as in {example}")
+    normalized = f"{scheme.lower()}://{_escaped(rest)}"
     try:
-        parts = urlsplit(meant)
-        # Of several hosts each has a port.
+        parts = urlsplit(normalized)
+        # Validate the port, unless there are several hosts with a port each.
         _ = "," in parts.netloc or parts.port
     except ValueError:
         raise ConfigurationError(
             f"storage.url has no port where one should be; write {example}, and escape what a password has of @ : / ? # (%23 is #)"
         ) from None
-    return meant
+    return normalized
 
 
 def _escaped(rest: str) -> str:
-    """Return what stands behind ``://`` with its user and password escaped."""
+    """Escape the user name and password in the part after ``://``."""
     options = _OPTIONS.search(rest)
     user = rest[: options.start() if options is not None else None].rpartition("@")[0]
     name, colon, password = _STRAY_PERCENT.sub("%25", user).partition(":")
-    if not colon and set(name) & _ENDS:
-        # It is a path that has an @.
+    if not colon and set(name) & _DELIMITERS:
+        # The @ is part of a path.
         return rest
     return f"{quote(name, safe='%')}{colon}{quote(password, safe='%')}{rest[len(user) :]}"

@@ -1,1 +1,1 @@
-"""Keys that nobody has, fetched from where they come from (docs/guide/loading.md)."""
+"""Loading of missing keys from an origin (docs/guide/loading.md)."""

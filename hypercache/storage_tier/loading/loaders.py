@@ -1,4 +1,4 @@
-"""Which loader the settings name."""
+"""Lookup of the configured loader plug-in."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 def loader_named(settings: Settings, factories: Mapping[str, Any], reactor: Any) -> Any:
-    """Return the `ILoader` that ``loading.loader`` names, None where it names none.
+    """Return the `ILoader` that ``loading.loader`` names, or None if it is not set.
 
-    Raises ConfigurationError where there is none of that name, or the settings do not suffice for it, PluginError where what the
-    factory made is no loader.
+    Raises ConfigurationError if the name is unknown or the settings are incomplete, and PluginError if the factory does not return
+    an `ILoader`.
     """
     name = settings.loading.loader
     if not name:

@@ -1,4 +1,4 @@
-"""Which keys a run of commands looks at and its store lacks: what has to be fetched before the run."""
+"""Finds the keys that must be fetched before a batch of commands can run."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     class Peeking(Protocol):
-        """What is needed of a store; `hypercache.store.Store` is one."""
+        """The subset of `hypercache.store.Store` that this module uses."""
 
         def peek(self, key: bytes) -> bytes | None:
-            """Return the value of a live key without counting it as used, else None."""
+            """Return the value of a live key, or None, without counting an access."""
 
 
 def missing_keys(store: Peeking, entries: Sequence[Command], requests: Sequence[list[bytes]], least: Needs) -> list[bytes]:
-    """Return the keys, each once, that commands need and that the store lacks as they begin.
+    """Return the distinct keys that the commands need and the store lacks.
 
-    Only commands that need at least ``least`` count: a source that has values alone cannot say whether a key exists.
+    Only commands that need at least ``least`` count: a source that only provides values cannot decide whether a key exists.
     """
     missing: dict[bytes, None] = {}
-    settled: set[bytes] = set()
+    overwritten: set[bytes] = set()
     for entry, request in zip(entries, requests, strict=True):
         if not entry.has_keys:
             continue
         needs = entry.needs_of(request)
         if needs >= least:
-            for at in (entry.only_key,) if entry.only_key else key_places(entry, request):
-                key = request[at]
-                if key not in settled and store.peek(key) is None:
+            for index in (entry.only_key,) if entry.only_key else key_places(entry, request):
+                key = request[index]
+                if key not in overwritten and store.peek(key) is None:
                     missing[key] = None
         elif len(entries) > 1 and needs == Needs.NOTHING:
-            # What comes after it in the run finds what it wrote.
-            settled.update(request[at] for at in key_places(entry, request))
+            # This command overwrites its keys, so later commands in the batch need no fetch.
+            overwritten.update(request[index] for index in key_places(entry, request))
     return list(missing)

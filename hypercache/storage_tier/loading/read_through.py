@@ -1,12 +1,12 @@
-"""Read-through from an origin: a key that is read and is not there is asked of a plug-in's `ILoader`, once for all who wait for it.
+"""Read-through from an origin: cache misses are loaded by a plug-in's `ILoader`, with one call for all waiting clients.
 
-Only a slot's primary runs the commands on its keys, so there is one call a missing key in the whole cluster. What the origin does
-not have either is remembered for a while (`loading.negative_ttl`). A value lives for its ttl and for `loading.stale` seconds more,
-in which it is served while one call fetches it anew; if that fails, it goes on being served until it is gone. A value that is near
-the end of its ttl is fetched by chance a little early (`hypercache.store.freshness`).
+Only a slot's primary runs commands on its keys, so the whole cluster makes one call per missing key. Keys that the origin lacks are
+cached negatively (`loading.negative_ttl`). A value lives for its TTL plus `loading.stale` seconds, during which it is served while
+one call refreshes it (stale-while-revalidate). If the refresh fails, the stale value is served until it expires. A value near the
+end of its TTL is refreshed early at random (`hypercache.store.freshness`).
 
-What a client writes or deletes while a call is under way counts: a value that was written is not replaced, and after a deletion the
-origin is asked once more, since what it said may be from before.
+Client writes during a load take precedence: a written value is not replaced, and after a deletion the load is repeated, because its
+result may predate the deletion.
 """
 
 from __future__ import annotations
@@ -50,29 +50,29 @@ _RELOADS_MAX_COUNT: Final = 2
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """What a loader found, with a life of its own."""
+    """A loader's result with its own TTL."""
 
     value: bytes
-    ttl: float | None = None  # for how long it is fresh, in seconds; 0 for ever; None as the settings say
+    ttl: float | None = None  # seconds for which the value is fresh; 0 for no expiry; None for the configured TTL
 
 
 class _Load(msgspec.Struct, eq=False):
-    """One key that is being asked for."""
+    """A queued or running load of one key."""
 
     store: Store
     key: bytes
-    waiters: list[Waiter]  # who is told when it is over
-    stamp: int = 0  # of the record that is fetched anew; 0 where there was none
-    spoiled: bool = False  # whether the key was deleted since the origin was asked
-    asked: int = 0  # how often the origin was asked
-    since: float = 0.0  # when it was asked last, by the reactor's clock
-    call: Deferred[Any] | None = None  # its answer, while it is waited for
-    timer: Any = None  # ends the waiting
+    waiters: list[Waiter]  # called when the load ends
+    stamp: int = 0  # stamp of the record being refreshed; 0 for a miss
+    spoiled: bool = False  # whether the key was deleted since the origin was called
+    asked: int = 0  # number of calls to the origin
+    since: float = 0.0  # reactor time of the last call
+    call: Deferred[Any] | None = None  # the pending call
+    timer: Any = None  # the timeout
     over: bool = False
 
 
-class _Known(msgspec.Struct, gc=False):
-    """What is known of a value that was loaded: its stamp, when it came, how long it is fresh and took to fetch, in seconds."""
+class _Freshness(msgspec.Struct, gc=False):
+    """Refresh state of a loaded value: its stamp and load time, and its TTL and load duration in seconds."""
 
     stamp: int
     loaded_ms: int
@@ -81,41 +81,41 @@ class _Known(msgspec.Struct, gc=False):
     retry_at_ms: int = 0
 
 
-class _Gathering:
-    """Tells when all loads of one run are over; with the last fault, where there was one."""
+class _LoadGroup:
+    """Calls ``done`` when all loads of one batch have ended, with the first error if there was one."""
 
-    __slots__ = ("_clock", "_done", "_fault", "_missing", "_returned")
+    __slots__ = ("_clock", "_done", "_error", "_missing", "_returned")
 
     def __init__(self, clock: Any, done: Waiter) -> None:
         self._clock = clock
         self._done = done
-        self._fault: str | None = None
+        self._error: str | None = None
         self._missing = 0
         self._returned = False
 
     def expect(self) -> Waiter:
         self._missing += 1
-        return self._one
+        return self._on_load_done
 
     def waits(self) -> bool:
-        """Say whether the run has to wait: until then nobody is told anything."""
+        """Finish registering loads, and return whether the batch must wait. ``done`` is not called before this."""
         self._returned = True
         if self._missing:
             return True
-        if self._fault is not None:
-            self._clock.callLater(0, self._done, self._fault)
+        if self._error is not None:
+            self._clock.callLater(0, self._done, self._error)
             return True
         return False
 
-    def _one(self, fault: str | None) -> None:
+    def _on_load_done(self, error: str | None) -> None:
         self._missing -= 1
-        self._fault = self._fault or fault
+        self._error = self._error or error
         if self._returned and not self._missing:
-            self._done(self._fault)
+            self._done(self._error)
 
 
 class Loading:
-    """Fetches what is missing in some stores from one loader; a `hypercache.resp.contracts.Source`."""
+    """A `hypercache.resp.contracts.Source` that fills misses in the configured stores from one loader."""
 
     def __init__(
         self,
@@ -134,57 +134,57 @@ class Loading:
         self._clock = clock
         self._wall = wall
         self._random = rng.random
-        self._changed = changed  # called when something was written outside of a client's turn
+        self._changed = changed  # called after a write outside a client request
         self._outage = Outage(_log, clock, "the origin gives no answer", "the origin answers again")
         self._loads: dict[Name, _Load] = {}
         self._queue: deque[_Load] = deque()
         self._running = 0
         self._starting = False
-        # Until when the origin is known to lack a key, Unix milliseconds; the oldest first.
+        # Negative cache: the expiry of each entry in Unix milliseconds, oldest first.
         self._absent: OrderedDict[Name, int] = OrderedDict()
-        self._known: OrderedDict[Name, _Known] = OrderedDict()
-        # `loads`, `failures`, `timeouts`, `absent`, `refreshes`, `refused`, `negative_hits`: counters.
+        self._freshness: OrderedDict[Name, _Freshness] = OrderedDict()
+        # Counters.
         self.loads = self.failures = self.timeouts = self.absent = self.refreshes = self.refused = self.negative_hits = 0
 
     def attach(self) -> None:
-        """Be the source of the stores that the settings name, behind another one that they have already."""
+        """Register as the source of the configured stores, after any source that they already have."""
         for name in self._settings.stores:
             store = self._keyspace.by_name(name, create=True)
             if store is not None:
                 store.source = self if store.source is None else InTurn(store.source, self)
 
     def prepare(self, store: Store, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Waiter) -> bool:
-        """Load what commands are about to read and the store lacks; see `hypercache.resp.contracts.Source`."""
+        """Load the missing keys that the commands will read. See `hypercache.resp.contracts.Source`."""
         if store.level == QUORUM and not all(
-            _may_write(store, request[at])
+            _may_write(store, request[index])
             for entry, request in zip(entries, requests, strict=True)
-            for at in key_places(entry, request)
+            for index in key_places(entry, request)
         ):
-            # They are another node's by now, and are sent there.
+            # The slot has moved, so the commands will be forwarded to its new primary.
             return False
         for entry, request in zip(entries, requests, strict=True):
             if entry.deletes:
-                self._forget(store, [request[at] for at in key_places(entry, request)])
+                self._invalidate(store, [request[index] for index in key_places(entry, request)])
         missing = missing_keys(store, entries, requests, Needs.VALUE)
-        if self._known:
+        if self._freshness:
             self._refresh_due(store, entries, requests)
         if not missing:
             return False
-        gathering = _Gathering(self._clock, done)
+        group = _LoadGroup(self._clock, done)
         for key in missing:
             if not self._is_absent(store, key):
-                self._load(store, key, gathering.expect())
-        return gathering.waits()
+                self._load(store, key, group.expect())
+        return group.waits()
 
     def stop(self) -> None:
-        """Give up what is under way, and close the loader."""
+        """Fail all pending loads and close the loader."""
         for load in [*self._queue, *self._loads.values()]:
             if not load.over:
                 self._end(load, "LOADERR the node is shutting down")
         self._loader.close()
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         return {
             "loading_loads": self.loads,
             "loading_failures": self.failures,
@@ -197,14 +197,14 @@ class Loading:
             "loading_waiting": len(self._queue),
         }
 
-    # What is known
+    # Cached state
 
-    def _forget(self, store: Store, keys: Iterable[bytes]) -> None:
-        """Take note that a client deletes keys: what is known of them may be out of date."""
+    def _invalidate(self, store: Store, keys: Iterable[bytes]) -> None:
+        """Invalidate the cached state and the running loads of keys that a client deletes."""
         for key in keys:
             name = (store.name, key)
             self._absent.pop(name, None)
-            self._known.pop(name, None)
+            self._freshness.pop(name, None)
             load = self._loads.get(name)
             if load is not None:
                 load.spoiled = True
@@ -220,29 +220,29 @@ class Loading:
         return True
 
     def _refresh_due(self, store: Store, entries: Sequence[Command], requests: Sequence[list[bytes]]) -> None:
-        """Begin to fetch anew what is read, is stale or soon will be; nobody waits for that."""
+        """Start background refreshes of the keys being read that are stale or nearly so."""
         for entry, request in zip(entries, requests, strict=True):
             if entry.needs_of(request) < Needs.VALUE:
                 continue
-            for at in key_places(entry, request):
-                known = self._known.get((store.name, request[at]))
-                if known is not None:
-                    self._refresh_one(store, request[at], known)
+            for index in key_places(entry, request):
+                freshness = self._freshness.get((store.name, request[index]))
+                if freshness is not None:
+                    self._refresh_one(store, request[index], freshness)
 
-    def _refresh_one(self, store: Store, key: bytes, known: _Known) -> None:
+    def _refresh_one(self, store: Store, key: bytes, freshness: _Freshness) -> None:
         name = (store.name, key)
         record = store.record(key)
-        if record is None or record.stamp != known.stamp:
-            # It is gone, or a client has written it since.
-            del self._known[name]
+        if record is None or record.stamp != freshness.stamp:
+            # The key is gone, or a client has overwritten it.
+            del self._freshness[name]
             return
-        if name in self._loads or known.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
+        if name in self._loads or freshness.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
             return
-        age = (store.now_ms - known.loaded_ms) / 1000
-        if is_refresh_due(age, known.ttl, known.delta, self._settings.beta, self._random()):
+        age = (store.now_ms - freshness.loaded_ms) / 1000
+        if is_refresh_due(age, freshness.ttl, freshness.delta, self._settings.beta, self._random()):
             self.refreshes += 1
-            known.retry_at_ms = store.now_ms + int(LOADING_RETRY_SECONDS * 1000)
-            self._begin(_Load(store, key, [], stamp=known.stamp))
+            freshness.retry_at_ms = store.now_ms + int(LOADING_RETRY_SECONDS * 1000)
+            self._begin(_Load(store, key, [], stamp=freshness.stamp))
 
     # Loading
 
@@ -258,73 +258,73 @@ class Loading:
 
     def _begin(self, load: _Load) -> None:
         self._loads[load.store.name, load.key] = load
-        load.timer = self._clock.callLater(self._settings.timeout, self._too_late, load)
+        load.timer = self._clock.callLater(self._settings.timeout, self._on_timeout, load)
         self._queue.append(load)
-        self._start_some()
+        self._start_queued()
 
-    def _start_some(self) -> None:
-        """Ask for those that wait, as many as may be asked for at the same time."""
+    def _start_queued(self) -> None:
+        """Start queued loads, up to the concurrency limit."""
         if self._starting:
-            # An answer that is there at once: the loop below goes on with the next.
+            # Re-entered after a synchronous result: the loop below continues with the next load.
             return
         self._starting = True
         try:
             while self._queue and self._running < self._settings.concurrency:
                 load = self._queue.popleft()
                 if load.timer.getTime() <= self._clock.seconds():
-                    # Its time is over in this very turn: an origin that does not answer is spared the call.
+                    # The load times out in this reactor iteration anyway: spare the unresponsive origin the call.
                     load.timer.cancel()
-                    self._too_late(load)
+                    self._on_timeout(load)
                 else:
                     self._running += 1
-                    self._ask(load)
+                    self._call_loader(load)
         finally:
             self._starting = False
 
-    def _ask(self, load: _Load) -> None:
+    def _call_loader(self, load: _Load) -> None:
         self.loads += 1
         load.asked += 1
         load.spoiled = False
         load.since = self._clock.seconds()
         load.call = call = maybeDeferred(self._loader.load, load.store.name, load.key)
-        call.addCallbacks(partial(self._came, load), partial(self._failed, load))
-        call.addErrback(self._broke, load)
+        call.addCallbacks(partial(self._on_result, load), partial(self._on_error, load))
+        call.addErrback(self._on_internal_error, load)
 
-    def _came(self, load: _Load, found: Any) -> None:
+    def _on_result(self, load: _Load, found: Any) -> None:
         if load.over:
             self._finished()
         elif load.spoiled and load.asked < _RELOADS_MAX_COUNT:
-            self._ask(load)
+            self._call_loader(load)
         else:
             self._outage.worked()
             self._end(load, self._keep(load, found))
             self._finished()
 
-    def _failed(self, load: _Load, failure: Any) -> None:
+    def _on_error(self, load: _Load, failure: Any) -> None:
         if not load.over:
             self.failures += 1
             reason = f"{failure.type.__name__}: {failure.getErrorMessage()}"
             self._outage.failed(f"for a key of {load.store.name}: {reason}", LogLevel.error)
-            shown = " ".join(reason.split())[:LOADING_ERROR_MAX_BYTES]
-            self._end(load, f"LOADERR the origin failed: {shown}")
+            summary = " ".join(reason.split())[:LOADING_ERROR_MAX_BYTES]
+            self._end(load, f"LOADERR the origin failed: {summary}")
         self._finished()
 
-    def _broke(self, failure: Any, load: _Load) -> None:
-        """Go on after a fault of our own, or of who waits."""
+    def _on_internal_error(self, failure: Any, load: _Load) -> None:
+        """Recover from an exception in this class or in a waiter."""
         _log.failure("a loaded key could not be kept", failure)
         if not load.over:
             self._end(load, "LOADERR the value could not be kept")
         self._finished()
 
-    def _too_late(self, load: _Load) -> None:
+    def _on_timeout(self, load: _Load) -> None:
         load.timer = None
         self.timeouts += 1
         late = f"within {self._settings.timeout:g} seconds"
         self._outage.failed(f"none came {late}", LogLevel.error)
         self._end(load, f"LOADERR the origin gave no answer {late}")
 
-    def _end(self, load: _Load, fault: str | None) -> None:
-        """Tell all who wait; a call that is still under way is given up, and what it brings is not kept."""
+    def _end(self, load: _Load, error: str | None) -> None:
+        """Notify all waiters. A call that is still running is cancelled and its result discarded."""
         load.over = True
         del self._loads[load.store.name, load.key]
         if load.timer is not None:
@@ -335,21 +335,21 @@ class Loading:
             if load in self._queue:
                 self._queue.remove(load)
         elif call is not None and not call.called:
-            # `_failed` hears of it.
+            # Triggers `_on_error`.
             call.cancel()
         waiters, load.waiters = load.waiters, []
         for waiter in waiters:
-            waiter(fault)
+            waiter(error)
 
     def _finished(self) -> None:
         self._running -= 1
-        self._start_some()
+        self._start_queued()
 
     def _keep(self, load: _Load, found: Any) -> str | None:
-        """Put what was found into the store; return the error line where that cannot be."""
+        """Store the loader's result. Return an error reply if that fails."""
         store, key, name = load.store, load.key, (load.store.name, load.key)
         if store.level == QUORUM and not _may_write(store, key):
-            # Who waits for it is sent to the slot's new primary.
+            # The waiters will be forwarded to the slot's new primary.
             return None
         now_ms = int(self._wall() * 1000)
         self._keyspace.advance(now_ms)
@@ -361,7 +361,7 @@ class Loading:
             if record is not None:
                 store.delete(key)
                 self._changed()
-            _bound(self._absent, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
+            _limit_size(self._absent, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
             return None
         loaded = found if isinstance(found, Loaded) else Loaded(found)
         if not isinstance(loaded.value, bytes):
@@ -375,17 +375,17 @@ class Loading:
         kept = store.record(key)
         if kept is not None and ttl:
             delta = self._clock.seconds() - load.since
-            _bound(self._known, LOADING_KNOWN_MAX_COUNT)[name] = _Known(kept.stamp, now_ms, ttl, delta)
+            _limit_size(self._freshness, LOADING_KNOWN_MAX_COUNT)[name] = _Freshness(kept.stamp, now_ms, ttl, delta)
         return None
 
 
 def _may_write(store: Store, key: bytes) -> bool:
-    """Say whether this node is the primary of a key."""
+    """Return whether this node is the key's primary."""
     return store.owned is None or bool(store.owned[slot_of(key)])
 
 
-def _bound(kept: OrderedDict[Name, Any], count: int) -> OrderedDict[Name, Any]:
-    """Drop the oldest of so many at most."""
-    if len(kept) >= count:
-        kept.popitem(last=False)
-    return kept
+def _limit_size(mapping: OrderedDict[Name, Any], count: int) -> OrderedDict[Name, Any]:
+    """Drop the oldest entry if the mapping has ``count`` entries, and return the mapping."""
+    if len(mapping) >= count:
+        mapping.popitem(last=False)
+    return mapping

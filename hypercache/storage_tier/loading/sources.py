@@ -1,4 +1,4 @@
-"""Several places that a store's missing keys come from, asked one after the other (`hypercache.resp.contracts.Source`)."""
+"""Chaining of sources for missing keys (`hypercache.resp.contracts.Source`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class InTurn:
-    """Asks one source, then another for what the first did not have."""
+    """Tries one source, then a second one for the keys that are still missing."""
 
     __slots__ = ("_first", "_second")
 
@@ -23,10 +23,10 @@ class InTurn:
     def prepare(
         self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]
     ) -> bool:
-        """Fetch what commands are about to read; where the first source fails, the second is not asked."""
+        """Fetch the keys that the commands will read. The second source is skipped if the first fails."""
 
-        def first_done(fault: str | None) -> None:
-            if fault is not None or not self._second.prepare(store, entries, requests, done):
-                done(fault)
+        def first_done(error: str | None) -> None:
+            if error is not None or not self._second.prepare(store, entries, requests, done):
+                done(error)
 
         return self._first.prepare(store, entries, requests, first_done) or self._second.prepare(store, entries, requests, done)

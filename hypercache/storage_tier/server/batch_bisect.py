@@ -1,4 +1,4 @@
-"""One record that a backend refuses must not keep the others from it: whose fault a failure is, the backend's or a record's."""
+"""Bisection of failed write batches, so that one rejected record does not block the others."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any, Final
 from hypercache.storage_tier.records import MS_SHIFT, StoredRecord
 
 OWN_STORE: Final = "hypercache tier"
-"""A store in the backend for what a storage node notes of itself; no client's store can have the name."""
+"""Backend store for a storage node's own metadata. The name is not valid for a client's store."""
 
 Write = Callable[[], Awaitable[object]]
 
 
 class Singling:
-    """Writes to a backend, and finds out of what it could not write."""
+    """Writes to a backend, and distinguishes rejected records from an outage."""
 
     def __init__(self, backend: Any, *, node_id: int, wall: Callable[[], float]) -> None:
         self._backend = backend
@@ -23,36 +23,36 @@ class Singling:
         self._wall = wall
 
     async def write(self, records: Sequence[StoredRecord]) -> dict[int, Exception]:
-        """Keep records; return why some were refused, by their places. Raises whatever has the backend take nothing now."""
+        """Store records, and return the errors of rejected ones by index. Raises if the backend accepts no writes at all."""
         return await self._write(records, 0)
 
     async def set_floor(self, store: str, stamp: int) -> Exception | None:
-        """Raise a store's floor; return why that was refused, None where it was not; raises as `write` does."""
-        return await self._refusal(partial(self._backend.set_floor, store, stamp))
+        """Raise a store's floor. Return the error if that is rejected, otherwise None. Raises like `write`."""
+        return await self._confirm_rejection(partial(self._backend.set_floor, store, stamp))
 
     async def _write(self, records: Sequence[StoredRecord], first: int) -> dict[int, Exception]:
         write = partial(self._backend.write, records)
         if len(records) == 1:
-            error = await self._refusal(write)
+            error = await self._confirm_rejection(write)
             return {} if error is None else {first: error}
         if await self._attempt(write) is None:
             return {}
         half = len(records) // 2
         return await self._write(records[:half], first) | await self._write(records[half:], first + half)
 
-    async def _refusal(self, write: Write) -> Exception | None:
-        """Return why a write fails between two probes that work: its first failure may be the last of an outage."""
+    async def _confirm_rejection(self, write: Write) -> Exception | None:
+        """Return the error of a write that fails twice. One failure is no proof: it may be the last of an outage."""
         return None if await self._attempt(write) is None else await self._attempt(write)
 
     async def _attempt(self, write: Write) -> Exception | None:
         try:
             await write()
-        except Exception as error:  # noqa: BLE001 - a plug-in's, say
+        except Exception as error:  # noqa: BLE001 - a plug-in backend may raise anything
             await self._probe()
             return error
         return None
 
     async def _probe(self) -> None:
-        """Have the backend take a record that nobody can refuse but for reasons that concern all."""
+        """Write a trivial record, which can only fail if the whole backend is failing."""
         stamp = int(self._wall() * 1000) << MS_SHIFT
         await self._backend.write([StoredRecord(OWN_STORE, self._key, b"", 0, stamp)])

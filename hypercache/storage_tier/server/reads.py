@@ -1,15 +1,15 @@
-"""What a storage node answers: internal commands that read the backend, in Command frames.
+"""Read path of a storage node: internal commands, carried in Command frames.
 
 | command | reply |
 |---|---|
-| ``HYPERCACHE.FETCH key [key …]`` | an array with an element a key: nil where nothing is known, else a record |
-| ``HYPERCACHE.PARTS count slot cursor [slot cursor …]`` | a slot an array: next cursor (empty at the end), key and record in turn |
-| ``HYPERCACHE.FLOOR`` | the store's floor, 16 bytes big endian; nil where there is none |
-| ``HYPERCACHE.STAMPS key [key …]`` | an array with an element a key: its stamp, or its deletion's, 16 bytes; nil for none |
-| ``HYPERCACHE.FILLED since`` | a bit a slot: whether all of it is here, as was said since that entry of the log; nil for none |
-| ``HYPERCACHE.FILLED since slots`` | notes more such slots: OK |
+| ``HYPERCACHE.FETCH key [key …]`` | per key, a record or nil |
+| ``HYPERCACHE.PARTS count slot cursor [slot cursor …]`` | per slot, the next cursor (empty at the end), then keys and records |
+| ``HYPERCACHE.FLOOR`` | the store's floor (16 bytes, big endian) or nil |
+| ``HYPERCACHE.STAMPS key [key …]`` | per key, the stamp of its record or tombstone (16 bytes) or nil |
+| ``HYPERCACHE.FILLED since`` | bitmap of the slots backfilled since the node joined at log index ``since``, or nil |
+| ``HYPERCACHE.FILLED since slots`` | OK, after adding ``slots`` to that bitmap |
 
-A record is as `hypercache.storage_tier.records.pack` makes it: stamp, deadline, whether it is a deletion, value.
+Records are encoded by `hypercache.storage_tier.records.pack`.
 """
 
 from __future__ import annotations
@@ -49,34 +49,34 @@ FLOOR: Final = b"HYPERCACHE.FLOOR"
 STAMPS: Final = b"HYPERCACHE.STAMPS"
 FILLED: Final = b"HYPERCACHE.FILLED"
 TOO_LARGE: Final = "TOOLARGE the answer fits no frame: ask for less"
-"""The error line that tells who asks to ask for fewer keys."""
+"""Error reply that makes the requester retry with fewer keys."""
 
 _FRAME_ROOM_BYTES: Final = 1024
 _SINCE_BYTES: Final = 8
 
 AWAY: Final = "TRYAGAIN the storage backend cannot be read now"
-"""The error line that tells who asks to ask again."""
+"""Error reply that makes the requester retry later."""
 
 
 @implementer(IMessageHandler)
 class Serving:
-    """Answers Command."""
+    """Handles Command messages on a storage node."""
 
     message_type = Command.TYPE
     requires_auth = True
 
     def __init__(self, backend: Any, max_frame: int, *, node_id: int, wall: Callable[[], float], clock: Any) -> None:
         self._backend = backend
-        # The longest payload of an answer, in bytes; that to a request for one record alone may exceed it.
+        # Maximum reply payload in bytes. The reply to a request for a single record may exceed it.
         self._max_frame = max_frame
         self._filled_key = b"filled:%016x" % node_id
         self._wall = wall
         self._outage = Outage(_log, clock, "the backend cannot be read", "the backend can be read again")
-        self._filling = DeferredLock()
-        self.fetched = self.found = 0  # keys that were asked for, and those of which something was known
+        self._filled_lock = DeferredLock()
+        self.fetched = self.found = 0  # keys requested, and keys found
 
     def handle(self, context: PeerContext, message: Command) -> CommandReply | GenericError | Deferred[CommandReply]:
-        """Answer the commands of one frame, in their order."""
+        """Run the commands of one frame and reply in order."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are served here")
         parser = RequestParser()
@@ -84,43 +84,43 @@ class Serving:
         if parser.fault is not None or parser.buffered_bytes:
             return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "these are no commands")
         store = message.store or _DEFAULT_STORE
-        # A Deferred and no subclass: that is what a link takes for an answer that comes later.
-        answer: Deferred[CommandReply] = Deferred()
-        answering = gatherResults([self._answer(store, request) for request in requests], consumeErrors=True)
-        # What nobody can ask less of may exceed a frame.
-        longest = TRANSFER_MAX_BYTES if len(requests) == 1 and _asks_for_one(requests[0]) else self._max_frame
-        answering.addCallback(self._joined, longest).addCallbacks(answer.callback, answer.errback)
-        return answer
+        # The link recognizes an asynchronous response by the exact type Deferred, so do not return a subclass.
+        reply: Deferred[CommandReply] = Deferred()
+        replies_ready = gatherResults([self._answer(store, request) for request in requests], consumeErrors=True)
+        # A request for one record cannot be split, so its reply may exceed a frame.
+        max_size = TRANSFER_MAX_BYTES if len(requests) == 1 and _is_single_record(requests[0]) else self._max_frame
+        replies_ready.addCallback(self._join_replies, max_size).addCallbacks(reply.callback, reply.errback)
+        return reply
 
-    def _joined(self, replies: list[bytes], longest: int) -> CommandReply:
+    def _join_replies(self, replies: list[bytes], max_size: int) -> CommandReply:
         joined = b"".join(replies)
-        if len(joined) + _FRAME_ROOM_BYTES > longest:
+        if len(joined) + _FRAME_ROOM_BYTES > max_size:
             joined = error(TOO_LARGE) * len(replies)
         return CommandReply(joined)
 
     def _answer(self, store: str, request: list[bytes]) -> Deferred[bytes]:
-        reading = _READINGS.get(request[0].upper())
+        reading = _HANDLERS.get(request[0].upper())
         if reading is None:
             return succeed(error(f"ERR a storage node runs no {request[0][:64].decode(errors='replace')}"))
         try:
-            answer = reading(self, store, request[1:])
-        except ValueError as fault:
-            return succeed(error(f"ERR {fault}"))
-        return answer.addCallbacks(self._answered, self._failed)
+            reply = reading(self, store, request[1:])
+        except ValueError as cause:
+            return succeed(error(f"ERR {cause}"))
+        return reply.addCallbacks(self._on_success, self._on_failure)
 
-    def _answered(self, answer: bytes) -> bytes:
+    def _on_success(self, reply: bytes) -> bytes:
         self._outage.worked()
-        return answer
+        return reply
 
-    def _failed(self, failure: Any) -> bytes:
-        fault = failure.value
-        if not isinstance(fault, BackendError):
+    def _on_failure(self, failure: Any) -> bytes:
+        cause = failure.value
+        if not isinstance(cause, BackendError):
             _log.failure("what the backend has told could not be taken", failure)
-        elif fault.retryable:
-            self._outage.failed(fault)
+        elif cause.retryable:
+            self._outage.failed(cause)
             return error(AWAY)
         else:
-            self._outage.failed(fault, LogLevel.error)
+            self._outage.failed(cause, LogLevel.error)
         return error("ERR the storage backend refuses")
 
     def _fetch(self, store: str, keys: list[bytes]) -> Deferred[bytes]:
@@ -133,7 +133,7 @@ class Serving:
         self.found += sum(record is not None for record in records)
         pieces = [b"*%d\r\n" % len(records)]
         for record in records:
-            pieces += (nil(_RESP),) if record is None else _packed(record)
+            pieces += (nil(_RESP),) if record is None else _encode_record(record)
         return b"".join(pieces)
 
     def _parts(self, store: str, arguments: list[bytes]) -> Deferred[bytes]:
@@ -146,17 +146,17 @@ class Serving:
             raise ValueError(f"{STORAGE_SCANS_COUNT} slots at most")
         scanning: Deferred[list[tuple[bytes, list[StoredRecord]]]]
         scanning = self._backend.scan(store, list(zip(slots, cursors, strict=True)), count)
-        return scanning.addCallback(lambda parts: array([_part(*part) for part in parts]))
+        return scanning.addCallback(lambda parts: array([_encode_page(*part) for part in parts]))
 
     def _stamps(self, store: str, keys: list[bytes]) -> Deferred[bytes]:
         _check_count(keys)
-        reading: Deferred[list[StoredRecord | None]] = ensureDeferred(self._readable(store, keys))
+        reading: Deferred[list[StoredRecord | None]] = ensureDeferred(self._read_skipping_corrupt(store, keys))
         return reading.addCallback(
             lambda records: array([nil(_RESP) if record is None else bulk(stamp_bytes(record.stamp)) for record in records])
         )
 
-    async def _readable(self, store: str, keys: list[bytes]) -> list[StoredRecord | None]:
-        """Look keys up; what the backend refuses to read counts as missing where it reads others: it is brought again, then."""
+    async def _read_skipping_corrupt(self, store: str, keys: list[bytes]) -> list[StoredRecord | None]:
+        """Look up keys. If only some are unreadable, report those as missing so that backfill rewrites them."""
         try:
             found: list[StoredRecord | None] = await self._backend.read(store, keys)
         except BackendError as error:
@@ -169,7 +169,7 @@ class Serving:
         refused: BackendError | None = None
         for some in (keys[:half], keys[half:]):
             try:
-                parts.append(await self._readable(store, some))
+                parts.append(await self._read_skipping_corrupt(store, some))
             except BackendError as error:
                 if error.retryable or refused is not None:
                     raise
@@ -185,22 +185,22 @@ class Serving:
             return self._read_filled(since).addCallback(lambda known: nil(_RESP) if known is None else bulk(known[1]))
         if len(arguments[1]) != SLOTS // 8:
             raise ValueError(f"the slots are {SLOTS // 8} bytes")
-        return self._filling.run(self._note_filled, since, arguments[1])
+        return self._filled_lock.run(self._mark_filled, since, arguments[1])
 
     def _read_filled(self, since: int) -> Deferred[tuple[int, bytes] | None]:
-        """Return what was noted, and under which stamp; None where that was nothing, or of an earlier membership."""
+        """Return the stamp and bitmap of the backfill marker, or None if it is absent or from an earlier membership."""
 
-        def judge(records: list[StoredRecord | None]) -> tuple[int, bytes] | None:
+        def decode(records: list[StoredRecord | None]) -> tuple[int, bytes] | None:
             (record,) = records
             if record is None or record.value is None or record.value[:_SINCE_BYTES] != since.to_bytes(_SINCE_BYTES, "big"):
                 return None
             return record.stamp, record.value[_SINCE_BYTES:]
 
         reading: Deferred[Any] = self._backend.read(OWN_STORE, [self._filled_key])
-        return reading.addCallback(judge)
+        return reading.addCallback(decode)
 
     @inlineCallbacks
-    def _note_filled(self, since: int, slots: bytes) -> Generator[Any, Any, bytes]:
+    def _mark_filled(self, since: int, slots: bytes) -> Generator[Any, Any, bytes]:
         (record,) = yield self._backend.read(OWN_STORE, [self._filled_key])
         head, before, stamp = since.to_bytes(_SINCE_BYTES, "big"), 0, 0
         if record is not None and record.value is not None:
@@ -217,21 +217,21 @@ class Serving:
         return reading.addCallback(lambda floors: bulk(stamp_bytes(floors[store])) if store in floors else nil(_RESP))
 
 
-def _part(cursor: bytes, records: list[StoredRecord]) -> bytes:
+def _encode_page(cursor: bytes, records: list[StoredRecord]) -> bytes:
     pieces = [b"*%d\r\n" % (1 + 2 * len(records)), bulk(cursor)]
     for record in records:
-        pieces += (bulk(record.key), *_packed(record))
+        pieces += (bulk(record.key), *_encode_record(record))
     return b"".join(pieces)
 
 
-def _packed(record: StoredRecord) -> tuple[bytes, ...]:
-    """Return what a record is made of as a bulk string, to be joined with others: a long value is copied once."""
+def _encode_record(record: StoredRecord) -> tuple[bytes, ...]:
+    """Return a record as the pieces of a bulk string, so that a large value is copied only once, by the caller's join."""
     value = record.value or b""
     return b"$%d\r\n" % (HEAD_BYTES + len(value)), head_of(record), value, b"\r\n"
 
 
-def _asks_for_one(request: list[bytes]) -> bool:
-    """Say whether a request is for one record at most."""
+def _is_single_record(request: list[bytes]) -> bool:
+    """Return whether a request is for at most one record."""
     name, *arguments = request
     return (name.upper() == FETCH and len(arguments) == 1) or (
         name.upper() == PARTS and len(arguments) == 3 and arguments[0] == b"1"
@@ -243,7 +243,7 @@ def _check_count(keys: list[bytes]) -> None:
         raise ValueError(f"from 1 to {STORAGE_FETCH_MAX_COUNT} keys")
 
 
-_READINGS: Final[Mapping[bytes, Reading]] = {
+_HANDLERS: Final[Mapping[bytes, Reading]] = {
     FETCH: Serving._fetch,
     PARTS: Serving._parts,
     FLOOR: Serving._floor,

@@ -1,4 +1,4 @@
-"""What a storage node does with the changes that nodes send it: everything of one read becomes one write of the backend."""
+"""Write path of a storage node. The changes from one socket read become one backend write."""
 
 from __future__ import annotations
 
@@ -35,46 +35,45 @@ _APPLY: Final = int(Operation.APPLY)
 Answer = Deferred["ReplicateResponse"]
 
 ALONE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_LARGE)
-"""The answer to a change that is refused by itself: what comes behind it may be taken."""
+"""Response that rejects a single change; the following ones may still be accepted."""
 
 
 @implementer(IReplicator)
 class Intake:
-    """Writes received changes to a backend, and answers each when the backend has it.
+    """Writes received changes to the backend, and acknowledges each once it is stored.
 
-    Towards the links it is what `hypercache.changes.apply.Applier` is to a cache node, and its replicator: it has nobody to
-    tell.
+    For the links it takes the roles of both `hypercache.changes.apply.Applier` and the replicator. A storage node sends no changes,
+    so the replicator methods do little.
     """
 
     def __init__(self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: Any) -> None:
         self._backend = Singling(backend, node_id=node_id, wall=wall)
-        self._batch = batch  # so many records are written at once, even if the read goes on
+        self._batch = batch  # record count that triggers a write before the socket read ends
         self._skew_max_ms = skew_max_ms
         self.strings_only = False  # the backend would return other values as strings
         self._gathered: list[tuple[StoredRecord, Answer]] = []
-        self._gathered_bytes = 0
-        self._under_way: set[Deferred[Any]] = set()
+        self._pending_bytes = 0
+        self._in_flight: set[Deferred[Any]] = set()
         self._outage = Outage(_log, clock, "the backend does not take what is written", "the backend takes what is written again")
-        self._refusal = Outage(
+        self._rejections = Outage(
             _log, clock, "the backend refuses a record, and takes others", "the backend refuses no record any more"
         )
-        # `put_off`: how many were answered retry later; `refused`: how many the backend refused while it took others; `skewed`:
-        # stamps that were too far ahead.
+        # Counters. `put_off`: changes answered with "retry later"; `refused`: changes that the backend rejected individually;
+        # `skewed`: stamps too far in the future.
         self.records = self.put_off = self.refused = self.skewed = 0
 
     def apply(
         self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool
     ) -> ReplicateResponse | Answer:
-        """Take a change.
+        """Accept a change.
 
-        ``extension``: what came with it; None from a base peer. ``member``: whether the sender is a member: nobody else has
-        anything to say here. Returns the answer, or a Deferred that fires with it when the backend has the change, or could not
-        take it.
+        ``extension`` is None for a base peer. ``member`` is whether the sender is a cluster member; others are rejected. Returns
+        the response, or a Deferred that fires with it once the backend write has succeeded or failed.
         """
         if not member:
             return NOT_A_MEMBER
         if extension is None or not extension.stamp:
-            # Without a stamp nobody knows what it comes after.
+            # A change without a stamp cannot be ordered.
             return ALONE
         stamp = extension.stamp
         if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
@@ -86,107 +85,107 @@ class Intake:
             if self.strings_only and operation != Operation.SET:
                 return self._refuse(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
             deadline = deadline_of(message.ttl, stamp)
-            return self._gather(StoredRecord(store, message.key, value_set(message), deadline, stamp))
+            return self._enqueue(StoredRecord(store, message.key, value_set(message), deadline, stamp))
         if operation == _DELETE:
             if extension.more is not None and extension.more.follows:
-                # An eviction is for who has records in memory.
+                # Evictions only apply to in-memory replicas.
                 return DONE
-            return self._gather(StoredRecord(store, message.key, None, 0, stamp))
+            return self._enqueue(StoredRecord(store, message.key, None, 0, stamp))
         if operation == _EXPIRE:
-            # What it follows lies with the backend: the sender is to send the whole (consistency.md, rule 8).
+            # The value is in the backend, so make the sender resend the full record (consistency.md, rule 8).
             return RETRY_LATER
         if operation == _APPLY and message.value == FLUSH_COMMAND:
             return self._raise_floor(store, stamp)
         return ALONE
 
     def poke(self) -> None:
-        """The read is over: write what it brought."""
+        """Write the changes collected from the last socket read."""
         if self._gathered:
-            gathered, self._gathered, self._gathered_bytes = self._gathered, [], 0
-            self._follow(self._write(gathered))
+            pending, self._gathered, self._pending_bytes = self._gathered, [], 0
+            self._follow(self._write(pending))
 
     look = poke
-    """What links call once they have read."""
+    """Called by links after each read."""
 
     def flush(self) -> Deferred[Any]:
-        """Return a Deferred that fires when all that was taken is written."""
+        """Return a Deferred that fires when all accepted changes are written."""
         self.poke()
-        return DeferredList([_copy(each) for each in self._under_way]) if self._under_way else succeed(None)
+        return DeferredList([_observe(each) for each in self._in_flight]) if self._in_flight else succeed(None)
 
     def activate(self) -> None:
-        """There are members: they send on their own."""
+        """Do nothing: cache nodes push their changes."""
 
     def link_up(self, link: PeerLink) -> None:
-        """A member can be reached: it sends on its own."""
+        """Do nothing: the peer pushes its changes."""
 
     def link_down(self, link: PeerLink) -> None:
-        """The link is lost; what came over it is written all the same."""
+        """Do nothing: changes already received are still written."""
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Another link takes a link's place."""
+        """Do nothing: there is no per-link state."""
 
-    # Inside
+    # Internals
 
-    def _gather(self, record: StoredRecord) -> Answer:
-        answer: Answer = Deferred()
-        self._gathered.append((record, answer))
-        self._gathered_bytes += len(record.value) if record.value is not None else 0
-        if len(self._gathered) >= self._batch or self._gathered_bytes >= STORAGE_BATCH_MAX_BYTES:
+    def _enqueue(self, record: StoredRecord) -> Answer:
+        ack: Answer = Deferred()
+        self._gathered.append((record, ack))
+        self._pending_bytes += len(record.value) if record.value is not None else 0
+        if len(self._gathered) >= self._batch or self._pending_bytes >= STORAGE_BATCH_MAX_BYTES:
             self.poke()
-        return answer
+        return ack
 
     def _raise_floor(self, store: str, stamp: int) -> Answer:
-        # What was sent before the flush is written before it.
+        # Write the changes that preceded the flush first.
         self.poke()
-        answer: Answer = Deferred()
-        self._follow(self._write_floor(store, stamp, answer))
-        return answer
+        ack: Answer = Deferred()
+        self._follow(self._write_floor(store, stamp, ack))
+        return ack
 
-    async def _write(self, gathered: list[tuple[StoredRecord, Answer]]) -> None:
+    async def _write(self, pending: list[tuple[StoredRecord, Answer]]) -> None:
         try:
-            refused = await self._backend.write([record for record, _ in gathered])
-        except Exception as error:  # noqa: BLE001 - whoever sent it must hear of it, whatever it is
-            self.put_off += len(gathered)
+            refused = await self._backend.write([record for record, _ in pending])
+        except Exception as error:  # noqa: BLE001 - the senders need a response whatever the error is
+            self.put_off += len(pending)
             response = self._put_off(error)
-            for _, answer in gathered:
-                answer.callback(response)
+            for _, ack in pending:
+                ack.callback(response)
             return
         self._outage.worked()
-        self.records += len(gathered) - len(refused)
-        for place, (record, answer) in enumerate(gathered):
-            if place in refused:
-                answer.callback(self._refuse(f"{record.key[:64]!r} in {record.store}", refused[place]))
+        self.records += len(pending) - len(refused)
+        for index, (record, ack) in enumerate(pending):
+            if index in refused:
+                ack.callback(self._refuse(f"{record.key[:64]!r} in {record.store}", refused[index]))
             else:
-                answer.callback(DONE)
+                ack.callback(DONE)
 
-    async def _write_floor(self, store: str, stamp: int, answer: Answer) -> None:
+    async def _write_floor(self, store: str, stamp: int, ack: Answer) -> None:
         try:
-            fault = await self._backend.set_floor(store, stamp)
+            rejection = await self._backend.set_floor(store, stamp)
         except Exception as error:  # noqa: BLE001 - as above
-            answer.callback(self._put_off(error))
+            ack.callback(self._put_off(error))
             return
-        answer.callback(DONE if fault is None else self._refuse(f"the flush of {store}", fault))
+        ack.callback(DONE if rejection is None else self._refuse(f"the flush of {store}", rejection))
 
     def _follow(self, work: Coroutine[Any, Any, None]) -> None:
-        under_way = ensureDeferred(work)
-        self._under_way.add(under_way)
-        under_way.addBoth(lambda _: self._under_way.discard(under_way))
+        in_flight = ensureDeferred(work)
+        self._in_flight.add(in_flight)
+        in_flight.addBoth(lambda _: self._in_flight.discard(in_flight))
 
     def _put_off(self, error: Exception) -> ReplicateResponse:
-        """Return the answer to what the backend does not take because it takes nothing."""
-        passes = isinstance(error, BackendError) and error.retryable
-        self._outage.failed(error, LogLevel.warn if passes else LogLevel.error)
-        return RETRY_LATER if passes else REFUSED
+        """Record a backend outage, and return the response for the affected changes."""
+        retryable = isinstance(error, BackendError) and error.retryable
+        self._outage.failed(error, LogLevel.warn if retryable else LogLevel.error)
+        return RETRY_LATER if retryable else REFUSED
 
     def _refuse(self, what: str, error: Exception) -> ReplicateResponse:
-        """Return the answer to what the backend does not take, though it takes others."""
+        """Record the rejection of a single change, and return the response for it."""
         self.refused += 1
-        self._refusal.failed(f"{what}: {error}", LogLevel.error)
+        self._rejections.failed(f"{what}: {error}", LogLevel.error)
         return ALONE
 
 
-def _copy(work: Deferred[Any]) -> Deferred[Any]:
-    """Return a Deferred that fires when another one has."""
+def _observe(work: Deferred[Any]) -> Deferred[Any]:
+    """Return a new Deferred that fires when ``work`` does."""
     done: Deferred[Any] = Deferred()
 
     def pass_on(result: Any) -> Any:

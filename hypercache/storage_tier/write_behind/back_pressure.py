@@ -1,4 +1,4 @@
-"""Back-pressure: writes wait while the storage tier has yet to take what fills the queue, or memory."""
+"""Back-pressure: blocks writes while the write-behind queue or memory is full of unacknowledged changes."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ NO_ROOM: Final = "OOM a key cannot be read from the storage tier: used memory > 
 
 
 class BackPressure:
-    """Says which commands have to wait (`hypercache.resp.contracts.Pressure`).
+    """Decides which commands must wait for the storage tier (`hypercache.resp.contracts.Pressure`).
 
-    What the storage tier has not acknowledged is not evicted (consistency.md, rule 11). So whoever writes faster than it takes has
-    to wait for it, and nobody else: where nothing in memory may ever go, a write is refused by itself.
+    Records that the storage tier has not acknowledged cannot be evicted (consistency.md, rule 11), so clients that write faster
+    than the tier must wait. If nothing can ever be evicted, a write does not wait but fails as usual.
     """
 
     def __init__(self, queue: WriteBehind, keyspace: Keyspace, is_settled: Callable[[Store], bool]) -> None:
@@ -31,7 +31,7 @@ class BackPressure:
         self._is_settled = is_settled
 
     def admits(self, store: Store, entry: Command) -> bool:
-        """Say whether a command may run now."""
+        """Return whether a command may run now."""
         if "write" not in entry.flags:
             return True
         if self._queue.full or self._queue.failing:
@@ -39,7 +39,7 @@ class BackPressure:
         return not (entry.denies_oom and (self._keyspace.maxmemory or store.maxmemory) and self.is_held_up(store))
 
     def wait(self, store: Store, entry: Command, size: int, until: float, done: Done, *, fetches: bool) -> None:
-        """Tell a command that waits to go on, or why not (`Room.wait`); what the disk would not take does not wait."""
+        """Call ``done`` when a blocked command may run or has failed. Writes fail at once while the queue's disk is failing."""
         if self._queue.failing and "write" in entry.flags:
             self._queue.later(done, REFUSED)
             return
@@ -47,17 +47,17 @@ class BackPressure:
         def has_room() -> bool:
             return self.admits(store, entry) and not (fetches and self.is_held_up(store))
 
-        # What those before it have changed is to leave, though their run is not over.
+        # Queue the changes of the preceding commands now, although their batch has not finished.
         self._queue.catch_up()
         if fetches and not self.is_held_up(store):
-            # There is room by now, or nothing will ever make any.
+            # Either memory is available now, or waiting would never free any.
             self._queue.later(done, None if self._keyspace.has_room(store) else NO_ROOM)
             return
         self._queue.room.wait(has_room, done, size=size, until=until)
         self._queue.hurry()
 
     def is_held_up(self, store: Store) -> bool:
-        """Say whether memory is full, and something may go as soon as the storage tier has it."""
+        """Return whether memory is full and records become evictable once the storage tier acknowledges them."""
         if self._keyspace.has_room(store) or not store.policy.evicts:
             return False
         self._queue.catch_up()

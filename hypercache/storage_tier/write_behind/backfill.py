@@ -1,12 +1,12 @@
-"""Every storage node has what this node serves: slots that came from another node, and storage nodes that were not always there.
+"""Backfill of storage nodes, after this node takes over a slot or a storage node joins.
 
-What a node writes goes to the storage tier from a queue on its own disk. Where that disk is lost, the queue is, too, but not the
-records: the other holders of a slot have them. So whoever takes a slot over compares what is here with what each storage node has,
-and adds what it lacks to its own queue. Until then nothing of the slot is evicted.
+A node's write-behind queue is on its own disk. If that disk is lost, so is the queue, but the slot's other replicas still have the
+records. A node that takes over a slot therefore compares its records with each storage node and queues the missing ones. Until then
+nothing in the slot is evicted.
 
-A storage node that is new, or has lost its backend, has not everything there was before. Each notes in its backend of which slots
-it has all, so that the note is lost with what it is about. For the others the primary compares its own records, and those of the
-other storage nodes, which may be in no memory.
+A storage node that is new or has lost its backend lacks older data. Each one records its complete slots in its own backend, so that
+the marker is lost together with the data. For the other slots, the primary backfills from its own records and from the other
+storage nodes, which may have records that are not in any cache.
 """
 
 from __future__ import annotations
@@ -52,23 +52,23 @@ _ALL: Final = b"\1" * SLOTS
 
 
 class _StorageNode:
-    """What is known of one storage node."""
+    """Backfill state of one storage node."""
 
     __slots__ = ("asked_at", "filled", "known", "lacking", "link", "running", "since", "todo")
 
     def __init__(self, since: int) -> None:
-        self.since = since  # the entry of the log with which it became a member
-        self.link: PeerLink | None = None  # over which it was asked last
-        self.known = False  # whether it has told of which slots it has all
-        self.filled = bytearray(SLOTS)  # those slots, 1 each
-        self.lacking: set[int] = set()  # the others, of those that this node serves
-        self.todo: set[int] = set()  # slots that this node took over, to be compared
+        self.since = since  # log index at which it joined
+        self.link: PeerLink | None = None  # the link used for the last query
+        self.known = False  # whether it has reported its complete slots
+        self.filled = bytearray(SLOTS)  # 1 for each complete slot
+        self.lacking: set[int] = set()  # incomplete slots among those that this node serves
+        self.todo: set[int] = set()  # slots that this node took over and must compare
         self.running = False
         self.asked_at = 0.0
 
 
 class Filling:
-    """Compares, and has the queue bring what is missing. ``rate``: bytes a second at most."""
+    """Compares records with the storage nodes and queues the missing ones. ``rate`` is the limit in bytes per second."""
 
     def __init__(
         self,
@@ -95,53 +95,53 @@ class Filling:
         fails, works = "storage nodes cannot be compared with what is here", "storage nodes can be compared again"
         self._outage = Outage(_log, clock, fails, works)
         self._nodes: dict[int, _StorageNode] = {}
-        # By store: the slots that this node served when it last looked; those of all stores.
+        # The slots that this node served at the last check: by store, and their union.
         self._owned: dict[str, bytes] = {}
         self._served: frozenset[int] = frozenset()
         self._backings: dict[str, StoreBacking] = {}
-        # Grows when slots come or go.
+        # Incremented whenever slot ownership changes.
         self._turn = 0
         self._stopped = False
-        self.added = 0  # how many records storage nodes lacked
+        self.added = 0  # records queued because a storage node lacked them
         reading.is_whole, reading.is_settled = self.is_whole, self.is_settled
 
     def back(self, store: Store) -> None:
-        """Have a store know of the storage tier."""
+        """Attach a `StoreBacking` to a store."""
         if store.name not in self._backings:
             self._backings[store.name] = StoreBacking(self._queue, store)
         backing: Any = self._backings[store.name]
         store.backing = backing
 
     def stop(self) -> None:
-        """Compare nothing any more."""
+        """Stop comparing."""
         self._stopped = True
 
     @property
     def unsettled(self) -> int:
-        """How many of the slots that this node serves may hold what some storage node lacks, those of all stores together."""
+        """The number of served slots that may have records missing from a storage node, summed over all stores."""
         return sum(sum(map(gt, owned, self._backings[name].settled)) for name, owned in self._owned.items())
 
     @property
     def unfilled(self) -> int:
-        """How many of the slots that this node serves storage nodes are not known to have all of."""
+        """The number of served slots not known to be complete, summed over all storage nodes."""
         return sum(len(node.lacking if node.known else self._served) for node in self._nodes.values())
 
     def is_whole(self, node_id: int, slot: int) -> bool:
-        """Say whether a storage node has all of a slot, as far as this node knows."""
+        """Return whether a storage node is known to have a complete copy of a slot."""
         node = self._nodes.get(node_id)
         return node is not None and bool(node.filled[slot])
 
     def is_settled(self, store: Store) -> bool:
-        """Say whether storage nodes have all that is here of the slots of a store that this node serves, but for the queue."""
+        """Return whether the storage nodes have all records of a store's served slots, apart from queued changes."""
         backing, owned = self._backings.get(store.name), self._owned.get(store.name)
         return backing is not None and owned is not None and not any(map(gt, owned, backing.settled))
 
-    # What has changed
+    # Ownership and membership changes
 
     def owned_changed(self) -> dict[str, list[int]]:
-        """See which slots have come to this node, and which have gone.
+        """Update the state after slot ownership has changed.
 
-        Returns by store, those that have come and of which nothing is here.
+        Returns the newly owned slots that are empty here, by store.
         """
         empty: dict[str, list[int]] = {}
         changed = False
@@ -152,11 +152,11 @@ class Filling:
                 continue
             self._owned[store.name] = now
             changed = True
-            buried = frozenset(store.tombstone_slots())
+            with_tombstones = frozenset(store.tombstone_slots())
             settled = self._backings[store.name].settled
-            # Of those that have gone nothing goes from here.
+            # Only gained slots matter: nothing is evicted from lost ones.
             for slot in slots_in(int.from_bytes(now) & ~int.from_bytes(before)):
-                if store.count_in_slot(slot) or slot in buried:
+                if store.count_in_slot(slot) or slot in with_tombstones:
                     settled[slot] = 0
                     for node in self._nodes.values():
                         node.todo.add(slot)
@@ -175,7 +175,7 @@ class Filling:
         return empty
 
     def tend(self) -> None:
-        """See who is a storage node and who can be reached, and go on with each; to be called often."""
+        """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
         members = self._members()
         for node_id in [each for each, node in self._nodes.items() if members.get(each) != node.since]:
             del self._nodes[node_id]
@@ -187,11 +187,11 @@ class Filling:
             link = self._link_to(node_id)
             if link is not None and link.usable and not node.running:
                 node.running = True
-                ensureDeferred(self._sync(node_id, node, link)).addBoth(self._over, node)
+                ensureDeferred(self._sync(node_id, node, link)).addBoth(self._on_sync_done, node)
 
-    # Inside
+    # Internals
 
-    def _over(self, result: Any, node: _StorageNode) -> None:
+    def _on_sync_done(self, result: Any, node: _StorageNode) -> None:
         node.running = False
         if not isinstance(result, Failure):
             self._outage.worked()
@@ -202,38 +202,38 @@ class Filling:
             _log.failure("a storage node could not be filled", result)
 
     async def _sync(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
-        """Bring one storage node in sync with what is here, as far as that is possible now."""
+        """Backfill one storage node as far as is currently possible."""
         if node.link is not link or self._clock.seconds() >= node.asked_at + STORAGE_COLLECT_SECONDS:
             filled = await self._asking.filled(link, node.since)
             node.filled = bytearray(map(int, f"{filled:0{SLOTS}b}"[::-1]))
             node.lacking = {slot for slot in self._served if not node.filled[slot]}
             node.link, node.known, node.asked_at = link, True, self._clock.seconds()
         while not self._stopped and link.usable:
-            # What another storage node alone may have cannot be known while that is away.
-            fills = all(self._is_there(other) for other in self._nodes)
-            due = node.todo | node.lacking if fills else node.todo
-            piece = batch(due, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_COMPARED_COUNT, self._count_in)
-            if not piece:
+            # A slot cannot be completed while another storage node is unreachable: it may have the only copy of a record.
+            can_complete = all(self._is_reachable(other) for other in self._nodes)
+            due = node.todo | node.lacking if can_complete else node.todo
+            slot_batch = batch(due, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_COMPARED_COUNT, self._count_in)
+            if not slot_batch:
                 break
-            turn = self._turn
-            lacking = [slot for slot in piece if slot in node.lacking] if fills else []
+            generation = self._turn
+            lacking = [slot for slot in slot_batch if slot in node.lacking] if can_complete else []
             for store in self._stores():
-                await self._compare_own(link, store, piece)
+                await self._compare_own(link, store, slot_batch)
                 for other_id in self._nodes.keys() - {node_id} if lacking else ():
                     await self._compare_with(link, self._link_to(other_id), store, lacking)
             await self._queue.brought(node_id)
             if lacking:
-                await self._asking.tell_filled(link, node.since, _bits(lacking))
+                await self._asking.tell_filled(link, node.since, _bitmap(lacking))
             for slot in lacking:
                 node.filled[slot] = 1
-            if turn != self._turn:
-                # What went and came back meanwhile is to be compared again.
+            if generation != self._turn:
+                # Ownership changed meanwhile, so compare these slots again.
                 continue
             node.lacking.difference_update(lacking)
-            node.todo.difference_update(piece)
-            self._settle(piece)
+            node.todo.difference_update(slot_batch)
+            self._settle(slot_batch)
 
-    def _is_there(self, node_id: int) -> bool:
+    def _is_reachable(self, node_id: int) -> bool:
         link = self._link_to(node_id)
         return link is not None and link.usable
 
@@ -241,7 +241,7 @@ class Filling:
         return sum(store.count_in_slot(slot) for store in self._stores())
 
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
-        """Add what is here and a storage node lacks; fetch what it has a later version of."""
+        """Queue the local records that a storage node lacks, and fetch those of which it has a later version."""
         owned = self._owned.get(store.name, _NONE)
         keys = [
             key
@@ -250,13 +250,13 @@ class Filling:
             for key in store.slot_keys(slot)
             if not store.is_evicted(key) and not self._queue.is_pending(store.name, key)
         ]
-        for at in range(0, len(keys), STORAGE_COMPARED_COUNT):
-            part = keys[at : at + STORAGE_COMPARED_COUNT]
-            theirs = await self._stamps_at(link, store, part)
+        for start in range(0, len(keys), STORAGE_COMPARED_COUNT):
+            chunk = keys[start : start + STORAGE_COMPARED_COUNT]
+            theirs = await self._stamps_at(link, store, chunk)
             records = {
-                key: here
-                for key in part
-                if (here := _record_of(store, key)) is not None and not is_same_write(theirs[key], here.stamp)
+                key: local
+                for key in chunk
+                if (local := _record_of(store, key)) is not None and not is_same_write(theirs[key], local.stamp)
             }
             ours = {key: record.stamp for key, record in records.items()}
             for key in later(ours, theirs):
@@ -267,24 +267,24 @@ class Filling:
             await self._pause()
 
     async def _compare_with(self, link: PeerLink, other: PeerLink | None, store: Store, slots: list[int]) -> None:
-        """Add what another storage node has, and this one lacks."""
-        for at in range(0, len(slots), STORAGE_SCANS_COUNT):
+        """Queue the records that another storage node has and this one lacks."""
+        for start in range(0, len(slots), STORAGE_SCANS_COUNT):
             if other is None or not other.usable:
                 raise RequestError("another storage node has gone away")
-            places = [(slot, b"") for slot in slots[at : at + STORAGE_SCANS_COUNT]]
-            while places:
-                parts = await self._asking.parts(other, store.name, places, STORAGE_WARM_UP_COUNT)
-                await self._add_lacking(link, store, [record for _, records in parts for record in records])
-                places = [(slot, cursor) for (slot, _), (cursor, _) in zip(places, parts, strict=True) if cursor]
+            cursors = [(slot, b"") for slot in slots[start : start + STORAGE_SCANS_COUNT]]
+            while cursors:
+                pages = await self._asking.parts(other, store.name, cursors, STORAGE_WARM_UP_COUNT)
+                await self._add_missing(link, store, [record for _, records in pages for record in records])
+                cursors = [(slot, cursor) for (slot, _), (cursor, _) in zip(cursors, pages, strict=True) if cursor]
 
-    async def _add_lacking(self, link: PeerLink, store: Store, records: list[StoredRecord]) -> None:
-        for at in range(0, len(records), STORAGE_COMPARED_COUNT):
-            part = {record.key: record for record in records[at : at + STORAGE_COMPARED_COUNT]}
-            theirs = await self._stamps_at(link, store, list(part))
-            for key in later({key: record.stamp for key, record in part.items()}, theirs):
-                here = _record_of(store, key)
-                if here is None or here.stamp <= part[key].stamp:
-                    self._add(part[key])
+    async def _add_missing(self, link: PeerLink, store: Store, records: list[StoredRecord]) -> None:
+        for start in range(0, len(records), STORAGE_COMPARED_COUNT):
+            chunk = {record.key: record for record in records[start : start + STORAGE_COMPARED_COUNT]}
+            theirs = await self._stamps_at(link, store, list(chunk))
+            for key in later({key: record.stamp for key, record in chunk.items()}, theirs):
+                local = _record_of(store, key)
+                if local is None or local.stamp <= chunk[key].stamp:
+                    self._add(chunk[key])
             await self._pause()
 
     async def _stamps_at(self, link: PeerLink, store: Store, keys: list[bytes]) -> dict[bytes, int]:
@@ -296,7 +296,7 @@ class Filling:
         self._pace.spend(HEAD_BYTES + len(record.key) + len(record.value or b""))
 
     async def _pause(self) -> None:
-        """Leave the links and the queue to others for a while, where much was added."""
+        """Wait for the rate limit and for the queue to drain, to leave capacity for client writes."""
         wait = self._pace.wait(self._clock.seconds())
         if wait:
             await deferLater(self._clock, wait)
@@ -304,7 +304,7 @@ class Filling:
             await deferLater(self._clock, STORAGE_RETRY_SECONDS)
 
     def _settle(self, slots: Iterable[int]) -> None:
-        """Let records of slots be evicted, which every storage node has by now."""
+        """Allow eviction in the slots that all storage nodes now have."""
         nodes = list(self._nodes.values())
         for slot in slots:
             if nodes and all(slot not in node.todo for node in nodes):
@@ -321,7 +321,7 @@ class Filling:
 
 
 def _record_of(store: Store, key: bytes) -> StoredRecord | None:
-    """Return what is known here of a key: its record or its deletion; None where that is nothing, or it was evicted."""
+    """Return the local record or tombstone of a key, or None if there is neither or the key was evicted."""
     record = store.record(key)
     if record is not None:
         return StoredRecord(store.name, key, record.value, record.deadline, record.stamp)
@@ -329,8 +329,8 @@ def _record_of(store: Store, key: bytes) -> StoredRecord | None:
     return StoredRecord(store.name, key, None, 0, stamp) if stamp and not store.is_evicted(key) else None
 
 
-def _bits(slots: Iterable[int]) -> int:
-    shown = bytearray(b"0" * SLOTS)
+def _bitmap(slots: Iterable[int]) -> int:
+    digits = bytearray(b"0" * SLOTS)
     for slot in slots:
-        shown[-1 - slot] = ord("1")
-    return int(shown, 2)
+        digits[-1 - slot] = ord("1")
+    return int(digits, 2)

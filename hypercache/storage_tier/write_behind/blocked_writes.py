@@ -1,4 +1,4 @@
-"""Commands that wait for room: until the storage tier has taken some of what it is to have."""
+"""Queue of commands that are blocked until the storage tier catches up."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     Done = Callable[[str | None], None]
 
 
-class _Waiting(msgspec.Struct, eq=False):
-    """Who waits: since when, until when it wants to hear of it in any case (0: never), how much it holds, and whom to tell."""
+class _Waiter(msgspec.Struct, eq=False):
+    """A blocked command: start time, wake-up deadline (0 for none), size in bytes, readiness check and callback."""
 
     since: float
     until: float
@@ -33,19 +33,19 @@ class _Waiting(msgspec.Struct, eq=False):
 
 
 class Room:
-    """Who waits, in the order of their coming.
+    """FIFO queue of blocked commands.
 
-    As long as the storage tier takes something there is hope, and who waits is patient. Once it has taken nothing for ``timeout``,
-    everybody is refused, and at once, until it does again.
+    Commands wait as long as the storage tier makes progress. After ``timeout`` without progress, all of them fail, and new ones
+    fail immediately until the tier makes progress again.
     """
 
     def __init__(self, *, timeout: float, trouble: Callable[[], str], clock: Any) -> None:
-        self._timeout = timeout  # how long the storage tier may take nothing, in seconds
+        self._timeout = timeout  # seconds without progress before commands fail
         self._trouble = trouble
         self._clock = clock
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_Waiter] = deque()
         self._bytes = 0
-        # Since when somebody has waited, and nothing was taken.
+        # Since when commands have been waiting without any progress.
         self._blocked_at: float | None = None
         self._timer: Any = None
         self._closed = False
@@ -54,84 +54,84 @@ class Room:
         return len(self._waiting)
 
     def wait(self, has_room: Callable[[], bool], done: Done, *, size: int = 0, until: float = 0.0) -> None:
-        """Call ``done`` with None once there is room, with an error line where there will be none; never before this has returned.
+        """Call ``done`` asynchronously: with None once there is space, or with an error reply.
 
-        ``has_room``: asked when something was taken. ``size``: how many bytes wait with it. ``until``: when ``done`` is to be
-        called with `NOT_YET` in any case, by the clock; 0 for never.
+        ``has_room`` is checked after each progress. ``size`` is the number of bytes that the command holds. ``until`` is the clock
+        time at which ``done`` is called with `NOT_YET`; 0 for never.
         """
         now = self._clock.seconds()
         if self._blocked_at is None:
             self._blocked_at = now
-        line = None
+        error = None
         if self._closed:
-            line = "OOM the node is shutting down, and the storage tier does not have everything"
-        elif self._is_stuck(now):
-            line = self._stuck_line()
+            error = "OOM the node is shutting down, and the storage tier does not have everything"
+        elif self._is_stalled(now):
+            error = self._stalled_error()
         elif self._waiting and (len(self._waiting) >= STORAGE_WAITING_MAX_COUNT or self._bytes + size > STORAGE_WAITING_MAX_BYTES):
-            line = "OOM too much waits already for the storage tier to take something"
-        if line is not None:
-            self._clock.callLater(0, done, line)
+            error = "OOM too much waits already for the storage tier to take something"
+        if error is not None:
+            self._clock.callLater(0, done, error)
             return
-        self._waiting.append(_Waiting(now, until, size, has_room, done))
+        self._waiting.append(_Waiter(now, until, size, has_room, done))
         self._bytes += size
         self._set_timer()
 
     def look(self) -> None:
-        """Something was taken: let those go on for whom there is room."""
+        """Record progress, and resume the commands for which there is space."""
         self._blocked_at = self._clock.seconds() if self._waiting else None
-        self._serve()
+        self._resume_ready()
 
     def close(self) -> None:
-        """Let everybody go: what they do then is refused where it must be."""
+        """Resume all commands; each is then admitted or rejected as usual."""
         self._closed = True
         waiting, self._waiting = self._waiting, deque()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        for each in waiting:
-            self._clock.callLater(0, partial(each.done, None))
+        for waiter in waiting:
+            self._clock.callLater(0, partial(waiter.done, None))
 
-    # Inside
+    # Internals
 
-    def _serve(self) -> None:
-        # One by one, so that the next sees what this one takes.
+    def _resume_ready(self) -> None:
+        # Resume one at a time, so that the next check sees the space that this command used.
         while self._waiting and self._waiting[0].has_room():
             first = self._waiting.popleft()
             self._bytes -= first.size
             self._blocked_at = self._clock.seconds() if self._waiting else None
             first.done(None)
 
-    def _look_again(self) -> None:
-        """Something else may have made room; and nobody waits for ever."""
-        self._serve()
+    def _poll(self) -> None:
+        """Periodic check: space may have been freed by other means, and waiters may have timed out."""
+        self._resume_ready()
         now = self._clock.seconds()
-        over: list[tuple[Done, str]] = []
-        patient: deque[_Waiting] = deque()
-        for each in self._waiting:
-            line = self._verdict(each, now)
-            if line is None:
-                patient.append(each)
+        failed: list[tuple[Done, str]] = []
+        still_waiting: deque[_Waiter] = deque()
+        for waiter in self._waiting:
+            error = self._error_for(waiter, now)
+            if error is None:
+                still_waiting.append(waiter)
             else:
-                over.append((each.done, line))
-                self._bytes -= each.size
-        self._waiting = patient
-        for done, line in over:
-            done(line)
+                failed.append((waiter.done, error))
+                self._bytes -= waiter.size
+        self._waiting = still_waiting
+        for done, error in failed:
+            done(error)
         self._set_timer()
 
-    def _verdict(self, each: _Waiting, now: float) -> str | None:
-        """Return what who waits is told now; None where it goes on waiting."""
-        if self._is_stuck(now):
-            return self._stuck_line()
-        if now >= each.since + STORAGE_WAITING_MAX_SECONDS:
+    def _error_for(self, waiter: _Waiter, now: float) -> str | None:
+        """Return the error reply for a waiter, or None if it keeps waiting."""
+        if self._is_stalled(now):
+            return self._stalled_error()
+        if now >= waiter.since + STORAGE_WAITING_MAX_SECONDS:
             return f"OOM the storage tier is too slow: {STORAGE_WAITING_MAX_SECONDS:g} seconds have made no room"
-        return NOT_YET if each.until and now >= each.until else None
+        return NOT_YET if waiter.until and now >= waiter.until else None
 
-    def _is_stuck(self, now: float) -> bool:
+    def _is_stalled(self, now: float) -> bool:
         return self._blocked_at is not None and now >= self._blocked_at + self._timeout
 
-    def _stuck_line(self) -> str:
+    def _stalled_error(self) -> str:
         return f"OOM there is no room, and the storage tier has taken nothing for {self._timeout:g} seconds: {self._trouble()}"
 
     def _set_timer(self) -> None:
         if self._waiting and not self._closed and (self._timer is None or not self._timer.active()):
-            self._timer = self._clock.callLater(STORAGE_WAITING_LOOK_SECONDS, self._look_again)
+            self._timer = self._clock.callLater(STORAGE_WAITING_LOOK_SECONDS, self._poll)

@@ -1,4 +1,4 @@
-"""What the queue has of a key that was told in steps, made whole: a value, and the commands that changed it since."""
+"""Reconstructs a value from a queued base record and the deltas that follow it."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ _log = Logger()
 
 
 def folded(changes: Sequence[Queued]) -> StoredRecord:
-    """Return the record that changes of one key have led to.
+    """Apply one key's queued changes in order and return the resulting record.
 
-    Raises BackendRefusedError where they do not follow each other, or a command does not run here.
+    Raises BackendRefusedError if there is a gap between them or a command cannot be replayed.
     """
-    first, *steps = changes
+    first, *deltas = changes
     key, stamp = first.record.key, first.record.stamp
-    fault = BackendRefusedError(f"what has changed of the key {key[:64]!r} in {first.record.store} cannot be made whole")
+    error = BackendRefusedError(f"what has changed of the key {key[:64]!r} in {first.record.store} cannot be made whole")
     if first.kind is Kind.STEPS:
-        raise fault
-    if not steps:
+        raise error
+    if not deltas:
         return first.record
     replay = Replayer(_report).replay
     value = None if first.record.value is None else decoded(first.record.value)
-    for each in steps:
+    for each in deltas:
         if value is None or each.follows != stamp:
-            raise fault
+            raise error
         if each.record.value:
             value = replay(key, value, each.record.value)
         stamp = each.record.stamp
     if value is None:
-        raise fault
-    return replace(steps[-1].record, value=encoded(value))
+        raise error
+    return replace(deltas[-1].record, value=encoded(value))
 
 
 def _report(command: str, failure: Exception) -> None:

@@ -1,7 +1,7 @@
-"""Long values that change in small steps: the queue is told the steps, and storage nodes get the whole now and then.
+"""Delta queueing for large values: the queue stores deltas, and storage nodes periodically get the full value.
 
-The first change of a value is brought at once. Those that follow wait for the next time, which comes the later the longer the value
-is, and sooner where the steps become as long as the value.
+The first change of a value is sent immediately. Later ones wait for the next full write. The interval grows with the value's size,
+and ends early once the deltas add up to that size.
 """
 
 from __future__ import annotations
@@ -30,90 +30,90 @@ if TYPE_CHECKING:
     Name = tuple[str, bytes, bool]
 
 
-class _Long(msgspec.Struct):
-    """A long value that was told lately."""
+class _LargeValue(msgspec.Struct):
+    """State of a recently changed large value."""
 
-    due: float  # when storage nodes may be brought it again, by the clock
-    stamp: int  # under which the queue has it, or is about to; 0 where it is gone from there
-    size: int = 0  # about how long the steps are together that the queue has of it, in bytes
+    due: float  # clock time at which the full value may be sent again
+    stamp: int  # stamp of its latest queued version; 0 if it has left the queue
+    size: int = 0  # approximate total size of its queued deltas, in bytes
 
 
 class LongValues:
-    """Says how changes of long values are told, and when those are due that storage nodes do not have as they are."""
+    """Chooses between a delta and a full record for each change, and schedules the full writes."""
 
     def __init__(self, bring: Callable[[Name], None], *, clock: Any) -> None:
-        self._bring = bring  # called with the name of one that is due; it is to be told `whole`, or to be put off
+        self._send_full = bring  # called when a value is due; must queue the full value or postpone it
         self._clock = clock
-        self._known: dict[Name, _Long] = {}
+        self._tracked: dict[Name, _LargeValue] = {}
         self._due: list[tuple[float, Name]] = []
         self._timer: Any = None
-        self.lagging: dict[Name, int] = {}  # by name, the earliest stamp that storage nodes are not brought yet
+        self.lagging: dict[Name, int] = {}  # by name, the earliest stamp not yet sent to the storage nodes
 
     def told(self, store: Store, key: bytes, record: Record) -> Queued | None:
-        """Return what the queue is to be told of a changed key; None where it has been."""
+        """Return the change to queue for a key, or None if this version is already queued."""
         name = (store.name, key, False)
         if record.size < AMENDED_VALUE_MIN_BYTES or not store.operation_log.leads_to(key, record.stamp):
             self.forget(name)
-            return Queued(0, _whole(store, key, record))
-        known = self._known.get(name)
-        if known is None:
+            return Queued(0, _full_record(store, key, record))
+        state = self._tracked.get(name)
+        if state is None:
             return self.whole(store, key, record)
-        if known.stamp == record.stamp:
+        if state.stamp == record.stamp:
             return None
-        steps = store.operation_log.steps(key, known.stamp, record.stamp) if known.stamp else None
-        if steps is not None:
-            size = known.size + sum([each.size for each in steps])
+        deltas = store.operation_log.steps(key, state.stamp, record.stamp) if state.stamp else None
+        if deltas is not None:
+            size = state.size + sum([each.size for each in deltas])
             if size < record.size:
-                follows, known.stamp, known.size = known.stamp, record.stamp, size
-                self.lagging.setdefault(name, steps[0].stamp)
-                commands = b"".join([bulks(each.command) for each in steps if each.command])
+                follows, state.stamp, state.size = state.stamp, record.stamp, size
+                self.lagging.setdefault(name, deltas[0].stamp)
+                commands = b"".join([bulks(each.command) for each in deltas if each.command])
                 return Queued(0, StoredRecord(store.name, key, commands, record.deadline, record.stamp), Kind.STEPS, follows)
-        elif not known.stamp and self._clock.seconds() < known.due:
-            known.stamp, known.size = record.stamp, 0
+        elif not state.stamp and self._clock.seconds() < state.due:
+            state.stamp, state.size = record.stamp, 0
             self.lagging.setdefault(name, record.stamp)
-            return Queued(0, _whole(store, key, record), Kind.HELD)
+            return Queued(0, _full_record(store, key, record), Kind.HELD)
         return self.whole(store, key, record)
 
     def whole(self, store: Store, key: bytes, record: Record) -> Queued:
-        """Return a long value as storage nodes are brought it now."""
+        """Return the full value as a change to send now, and schedule the next full write."""
         name = (store.name, key, False)
         self.lagging.pop(name, None)
         wait = max(STORAGE_LONG_MIN_SECONDS, record.size / STORAGE_LONG_PER_SECOND_BYTES)
-        self._set(name, record.stamp, min(wait, STORAGE_LONG_MAX_SECONDS))
-        return Queued(0, _whole(store, key, record))
+        self._schedule(name, record.stamp, min(wait, STORAGE_LONG_MAX_SECONDS))
+        return Queued(0, _full_record(store, key, record))
 
     def lags(self, name: Name, stamp: int) -> None:
-        """Storage nodes do not have a value as the queue has it: bring it soon."""
+        """Schedule an immediate full write of a value that the storage nodes have in an older version."""
         self.lagging[name] = stamp
-        self._set(name, stamp, 0.0)
+        self._schedule(name, stamp, 0.0)
 
     def put_off(self, name: Name) -> None:
-        """A value cannot be brought now."""
-        known = self._known.get(name)
-        if known is not None:
-            self._set(name, known.stamp, STORAGE_LONG_MIN_SECONDS, known.size)
+        """Postpone a full write that is not possible now."""
+        state = self._tracked.get(name)
+        if state is not None:
+            self._schedule(name, state.stamp, STORAGE_LONG_MIN_SECONDS, state.size)
 
     def taken(self, name: Name) -> None:
-        """Every storage node has a value as it is, and the queue lets go of it."""
-        known = self._known.get(name)
-        if known is not None:
-            known.stamp = 0
+        """Record that all storage nodes have the value and it has left the queue."""
+        state = self._tracked.get(name)
+        if state is not None:
+            state.stamp = 0
 
     def forget(self, name: Name) -> None:
-        """A key is deleted, or was set anew."""
-        if self._known.pop(name, None) is not None:
+        """Stop tracking a key that was deleted or replaced."""
+        if self._tracked.pop(name, None) is not None:
             self.lagging.pop(name, None)
 
     def stop(self) -> None:
-        """Bring nothing any more."""
+        """Cancel the timer."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    # Inside
+    # Internals
 
-    def _set(self, name: Name, stamp: int, wait: float, size: int = 0) -> None:
+    def _schedule(self, name: Name, stamp: int, wait: float, size: int = 0) -> None:
         due = self._clock.seconds() + wait
-        self._known[name] = _Long(due, stamp, size)
+        self._tracked[name] = _LargeValue(due, stamp, size)
         heappush(self._due, (due, name))
         if self._timer is None or not self._timer.active():
             self._timer = self._clock.callLater(wait, self._look)
@@ -124,16 +124,16 @@ class LongValues:
         now = self._clock.seconds()
         while self._due and self._due[0][0] <= now:
             due, name = heappop(self._due)
-            known = self._known.get(name)
-            if known is None or known.due != due:
+            state = self._tracked.get(name)
+            if state is None or state.due != due:
                 continue
             if name in self.lagging:
-                self._bring(name)
+                self._send_full(name)
             else:
-                del self._known[name]
+                del self._tracked[name]
         if self._due and not self._timer.active():
             self._timer = self._clock.callLater(max(0.0, self._due[0][0] - self._clock.seconds()), self._look)
 
 
-def _whole(store: Store, key: bytes, record: Record) -> StoredRecord:
+def _full_record(store: Store, key: bytes, record: Record) -> StoredRecord:
     return StoredRecord(store.name, key, record.value, record.deadline, record.stamp)

@@ -1,4 +1,4 @@
-"""What a store must know of the storage tier behind it: which of its records may be evicted."""
+"""Prevents the eviction of records that the storage tier may not have yet."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ if TYPE_CHECKING:
 
 
 class StoreBacking:
-    """The storage tier behind one store (`hypercache.store.replica.Backing`)."""
+    """A store's view of the storage tier (`hypercache.store.replica.Backing`)."""
 
     __slots__ = ("_queue", "_store", "settled")
 
     def __init__(self, queue: WriteBehind, store: Store) -> None:
         self._queue = queue
         self._store = store
-        # 1 for each slot of which every storage node has what is here but for what is in the queue. A slot that this node has taken
-        # over from another is none until it was compared: what it holds may have died with the other's queue.
+        # 1 for each slot whose records are on all storage nodes or in the queue. A slot taken over from another node is 0 until it
+        # has been compared, because changes may have been lost with that node's queue.
         self.settled = bytearray(SLOTS)
 
     @property
     def solo(self) -> bool:
-        """Whether no other node holds any of this."""
+        """Whether this node has the only copy of its data."""
         return self._queue.solo
 
     def keeps(self, slot: int, key: bytes) -> bool:
-        """Say whether a record must stay in memory: some storage node may not have it.
+        """Return whether a record must stay in memory because a storage node may lack it.
 
-        Under level ``quorum`` all do: what a majority holds of a slot is compared when its primary changes, and must not be less.
+        Quorum stores keep all records: a new primary recovers a slot from a majority of replicas, which must be complete.
         """
         store = self._store
         if store.level == QUORUM or store.arbiter is not None:

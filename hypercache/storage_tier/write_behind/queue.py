@@ -1,7 +1,8 @@
-"""What the storage tier has not taken yet, on this node's disk: numbered changes, of each key the latest alone, or the steps to it.
+"""On-disk write-behind queue: numbered changes, with only the latest record of each key, or a record plus deltas.
 
-A table in LMDB, which one thread reads and writes; a commit is synced, and holds all that came while the one before was under way.
-A change stands under its number and its checksum. The first release had numbers alone; it does not start with others in its queue.
+The queue is an LMDB table used by one thread. Each commit is synced and includes all changes that arrived during the previous one.
+A change's key is its number plus its checksum. The first release used the number alone, and does not start on a queue with the new
+keys.
 """
 
 from __future__ import annotations
@@ -31,49 +32,49 @@ _GROWTH: Final = 2
 
 
 class Kind(IntEnum):
-    """What a change says; storage nodes are brought the first two alone."""
+    """The type of a queued change. Only the first two are sent to storage nodes."""
 
     WHOLE = 0
-    """What a key is now."""
+    """The full record of a key."""
     FLOOR = 1
-    """That a store was emptied up to a stamp."""
+    """A flush of the store up to a stamp."""
     HELD = 2
-    """What a key is now; storage nodes get it later."""
+    """A full record that is held back; storage nodes get the value later."""
     STEPS = 3
-    """The commands that made of the value before what it is now."""
+    """A delta: the commands that produced this version from the previous one."""
 
 
 class Queued(msgspec.Struct, frozen=True, gc=False):
-    """A change that waits."""
+    """A queued change."""
 
-    number: int  # grows from one to the next; 0 of one that is not in the queue yet
-    # What the key is now; of a floor, a record without key, whose stamp it is; of steps, commands in RESP for its value.
+    number: int  # increasing sequence number; 0 until the change is queued
+    # The key's record. For a floor, a keyless record with the floor as its stamp. For a delta, the value is RESP commands.
     record: StoredRecord
     kind: Kind = Kind.WHOLE
-    follows: int = 0  # of steps, the stamp that the key had before
+    follows: int = 0  # for a delta, the stamp of the previous version
 
     @property
     def is_floor(self) -> bool:
-        """Whether the store was emptied up to the record's stamp."""
+        """Whether this is a flush of the store up to the record's stamp."""
         return self.kind is Kind.FLOOR
 
     @property
     def name(self) -> tuple[str, bytes, bool]:
-        """What it replaces an earlier change of, or adds to."""
+        """The identity under which this change replaces or extends an earlier one."""
         return self.record.store, self.record.key, self.is_floor
 
 
 class QueueFile:
-    """The changes on disk."""
+    """The queue's LMDB file."""
 
     def __init__(self, path: Path, map_bytes: int = STORAGE_MAP_FIRST_BYTES) -> None:
         self._path = path
         self._map_bytes = map_bytes
 
     def open(self) -> list[Queued]:
-        """Open the file and return what waits in it, in order.
+        """Open the file and return the queued changes in order.
 
-        Raises BackendRefusedError where it cannot be opened, or holds what was never put there.
+        Raises BackendRefusedError if the file cannot be opened or is corrupt.
         """
         way_out = f"remove the folder {self._path}: what only it had, of what the storage tier lacks, is lost then"
         self._env = open_environment(self._path, check_all, way_out=way_out, map_size=self._map_bytes, metasync=True, sync=True)
@@ -84,16 +85,16 @@ class QueueFile:
             raise BackendRefusedError(f"{self._path / 'data.mdb'} is damaged ({error}); {way_out}") from None
 
     def change(self, added: Sequence[Queued], dropped: Iterable[int]) -> None:
-        """Add changes and drop others, at once and synced. Raises BackendUnavailableError where the disk is full, or failed."""
+        """Add and delete changes in one synced commit. Raises BackendUnavailableError if the disk is full or failing."""
         while True:
             try:
-                with _faults(), self._env.begin(write=True) as transaction:
+                with _translate_errors(), self._env.begin(write=True) as transaction:
                     cursor = transaction.cursor()
                     for number in dropped:
-                        if _is_at(cursor, number):
+                        if _seek(cursor, number):
                             cursor.delete()
                     for each in added:
-                        data = _encoded(each)
+                        data = _encode(each)
                         transaction.put(_NUMBER.pack(each.number) + _SUM.pack(crc32(data)), data, append=True)
                 return
             except lmdb.MapFullError:
@@ -103,13 +104,13 @@ class QueueFile:
                 self._env.set_mapsize(size * _GROWTH)
 
     def read(self, after: int, count: int, size: int) -> list[Queued]:
-        """Return the next changes that storage nodes are to be brought.
+        """Return the next changes to send to a storage node.
 
-        ``size``: of how many bytes together; the first comes however long it is.
+        ``size`` limits their total bytes, but the first change is always returned.
         """
         found: list[Queued] = []
-        # What is passed over may be long: it is not copied.
-        with _faults(), self._env.begin(buffers=True) as transaction:
+        # Use buffers to avoid copying large entries that are skipped.
+        with _translate_errors(), self._env.begin(buffers=True) as transaction:
             cursor = transaction.cursor()
             present = cursor.set_range(_NUMBER.pack(after + 1))
             while present and len(found) < count:
@@ -118,15 +119,15 @@ class QueueFile:
                     size -= len(data)
                     if found and size < 0:
                         break
-                    found.append(_decoded(bytes(cursor.key()), bytes(data)))
+                    found.append(_decode(bytes(cursor.key()), bytes(data)))
                 present = cursor.next()
         return found
 
     def find(self, numbers: Iterable[int]) -> list[Queued]:
-        """Return those of these changes that are there."""
-        with _faults(), self._env.begin() as transaction:
+        """Return the changes with these numbers that still exist."""
+        with _translate_errors(), self._env.begin() as transaction:
             cursor = transaction.cursor()
-            return [_decoded(*cursor.item()) for number in numbers if _is_at(cursor, number)]
+            return [_decode(*cursor.item()) for number in numbers if _seek(cursor, number)]
 
     def close(self) -> None:
         """Close the file."""
@@ -135,22 +136,22 @@ class QueueFile:
 
 def _read_all(environment: Any) -> list[Queued]:
     with environment.begin() as transaction:
-        return [_decoded(name, data) for name, data in transaction.cursor()]
+        return [_decode(name, data) for name, data in transaction.cursor()]
 
 
 def check_all(path: str) -> None:
-    """Read all that is in a directory; raises a BackendRefusedError where something is not as it was written."""
+    """Read the whole queue at ``path``. Raises BackendRefusedError if an entry is corrupt."""
     with lmdb.open(path) as environment:
         _read_all(environment)
 
 
-def _is_at(cursor: Any, number: int) -> bool:
-    """Put a cursor on a change; say whether it is there."""
+def _seek(cursor: Any, number: int) -> bool:
+    """Move the cursor to a change, and return whether it exists."""
     name = _NUMBER.pack(number)
     return bool(cursor.set_range(name) and cursor.key().startswith(name))
 
 
-def _encoded(queued: Queued) -> bytes:
+def _encode(queued: Queued) -> bytes:
     record = queued.record
     store = record.store.encode()
     lengths = _LENGTHS.pack(queued.kind, len(store), len(record.key))
@@ -158,8 +159,8 @@ def _encoded(queued: Queued) -> bytes:
     return b"".join((lengths, store, record.key, follows, head_of(record), record.value or b""))
 
 
-def _decoded(name: bytes, data: bytes) -> Queued:
-    """Return the change that stands under a name. Raises BackendRefusedError where it is not as it was written."""
+def _decode(name: bytes, data: bytes) -> Queued:
+    """Decode an entry. Raises BackendRefusedError on a checksum mismatch."""
     (number,) = _NUMBER.unpack_from(name)
     if len(name) > _NUMBER.size and name[_NUMBER.size :] != _SUM.pack(crc32(data)):
         raise BackendRefusedError(f"the change {number} does not match its checksum")
@@ -175,7 +176,7 @@ def _decoded(name: bytes, data: bytes) -> Queued:
 
 
 @contextmanager
-def _faults() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except lmdb.MapFullError:

@@ -1,4 +1,4 @@
-"""Changes that a storage node refuses while it takes others: they stay in the queue, and are brought again now and then."""
+"""Changes that a storage node has rejected individually. They stay queued and are retried periodically."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import Any, Final
 from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS, STORAGE_RETRY_SECONDS
 
 NO_STAMP: Final = 1 << 128
-"""Later than any."""
+"""Later than any real stamp."""
 
 
 class SetAside:
-    """Knows them by their numbers, and says when they are due.
+    """Tracks rejected changes by number and schedules their retries.
 
-    The fault may pass soon (one server of a Redis cluster fails over) or never (a value is too long): one pause for all doubles
-    while refusals go on. It is short again where a round is taken and more wait, and when nothing was due for the longest pause.
+    The cause may be transient (a failover in a Redis cluster) or permanent (a value that is too large), so one shared delay doubles
+    while rejections continue. It resets when a retry round succeeds, or when nothing was due for the maximum delay.
     """
 
     def __init__(self, bring_again: Callable[[list[int]], None], *, clock: Any) -> None:
-        self._bring_again = bring_again  # called with some numbers, those first that have waited longest
+        self._bring_again = bring_again  # called with a batch of numbers, oldest first
         self._clock = clock
         self._stamps: dict[int, int] = {}
         self._timer: Any = None
@@ -35,7 +35,7 @@ class SetAside:
         return number in self._stamps
 
     def add(self, number: int, stamp: int) -> None:
-        """Set a change aside."""
+        """Add a rejected change."""
         now = self._clock.seconds()
         if not self._stamps and now - self._brought_at > STORAGE_REFUSED_SECONDS:
             self._pause_seconds = STORAGE_RETRY_SECONDS
@@ -43,15 +43,15 @@ class SetAside:
         self._set_timer()
 
     def drop(self, number: int) -> None:
-        """Another change has taken its place."""
+        """Remove a change that a later one has replaced."""
         self._stamps.pop(number, None)
 
     def oldest_stamp(self) -> int:
-        """Return the earliest stamp of theirs, `NO_STAMP` where there are none."""
+        """Return the earliest stamp of a rejected change, or `NO_STAMP`."""
         return min(self._stamps.values(), default=NO_STAMP)
 
     def stop(self) -> None:
-        """Bring nothing again."""
+        """Stop retrying."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 

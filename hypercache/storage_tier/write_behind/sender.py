@@ -1,4 +1,4 @@
-"""What brings one storage node the changes of a queue: in their order, batch by batch, again until it has them."""
+"""Sends the write-behind queue to one storage node: in order, in batches, with retries."""
 
 from __future__ import annotations
 
@@ -46,20 +46,20 @@ class Sender:
         clock: Any,
     ) -> None:
         self.node_id = node_id
-        self.position = 0  # it has every change up to this number
-        self.failures = 0  # batches that it did not take, since it took one
+        self.position = 0  # all changes up to this number are acknowledged
+        self.failures = 0  # consecutive failed batches
         self._link = link
         self._read = read
         self._written = written
-        self._taken = taken  # called when the storage node has more of them
-        self._refused = refused  # called with a change that it refuses, while it may take those behind it
+        self._taken = taken  # called when `position` advances
+        self._refused = refused  # called with each change that is rejected individually
         self._clock = clock
         fails, works = "does not take what is written", "takes what is written again"
         self._outage = Outage(_log, clock, f"storage node {node_id} {fails}", f"storage node {node_id} {works}")
         self._busy = False
         self._stopped = False
         self._again: Any = None
-        # Of the batch that is under way: how many are not answered yet, why it is to be sent again, what is refused by itself.
+        # State of the batch in flight: missing responses, the reason to resend it, and individually rejected changes.
         self._open = 0
         self._failed = ""
         self._alone: list[Queued] = []
@@ -67,14 +67,14 @@ class Sender:
 
     @property
     def trouble(self) -> str:
-        """What keeps the storage node from taking changes; empty where nothing is known to."""
+        """Why the storage node is not accepting changes; empty if there is no known problem."""
         link = self._link()
         if link is None or not link.usable:
             return f"storage node {self.node_id} cannot be reached"
         return f"storage node {self.node_id} says: {self._refusal}" if self.failures else ""
 
     def go(self) -> None:
-        """There is more to bring, or the storage node has come back."""
+        """Send the next batch, if the link is up and no batch or retry is pending."""
         if self._busy or self._stopped or (self._again is not None and self._again.active()):
             return
         link = self._link()
@@ -84,18 +84,18 @@ class Sender:
         self._read(self.position).addCallbacks(self._send, self._not_read, callbackArgs=(self._written(),))
 
     def stop(self) -> None:
-        """Bring nothing any more."""
+        """Stop sending."""
         self._stopped = True
         if self._again is not None and self._again.active():
             self._again.cancel()
 
-    # Inside
+    # Internals
 
     def _send(self, batch: Sequence[Queued], written: int) -> None:
         self._busy = bool(batch)
         link = self._link()
         if not batch and written > self.position:
-            # What had these numbers has others by now, or was dropped.
+            # The changes with these numbers were superseded or dropped.
             self.position = written
             self._taken()
         if not batch or self._stopped:
@@ -141,7 +141,7 @@ class Sender:
         self._put_off(failure.getErrorMessage())
 
     def _put_off(self, reason: str) -> None:
-        """Try the same batch again, later each time: what it has of that already does no harm (the later stamp wins)."""
+        """Retry the batch with back-off. Duplicates are harmless because the later stamp wins."""
         if self._stopped:
             return
         self._refusal = reason

@@ -1,10 +1,10 @@
-"""From a node's stores to the storage tier: nothing acknowledged is lost, whoever is down meanwhile.
+"""Write-behind service: delivers every acknowledged write to the storage tier, across crashes and outages.
 
-What changes goes into a queue on this node's disk, and the replies wait for that alone (one sync for all of a turn and more). From
-there senders bring it to every storage node; what all of them have leaves the queue. After a restart what the queue holds is put
-back into the stores first: the storage tier may not have it yet.
+Changes are appended to a queue on this node's disk, and replies wait only for that (at most one sync per reactor iteration).
+Senders deliver the queue to every storage node, and a change is removed once all have it. After a restart the queue is first
+replayed into the stores, because the storage tier may not have those changes yet.
 
-Of a long value that changes in small steps the queue has the value and the steps, and storage nodes get the whole now and then
+For a large value with small changes, the queue holds the value plus deltas, and storage nodes periodically get the full value
 (`hypercache.storage_tier.write_behind.deltas`).
 """
 
@@ -46,14 +46,14 @@ if TYPE_CHECKING:
 
 _log = Logger()
 NOT_KEPT: Final = "MISCONF the queue for the storage tier cannot be written: whether this command will last is not known"
-"""The error line to a write that has run, and whose reply would promise too much."""
+"""Error reply for a write that has run but could not be made durable."""
 
 REFUSED: Final = "MISCONF the queue for the storage tier cannot be written: the command was not run"
-"""The error line to a write that comes when that is known."""
+"""Error reply for a write that arrives while the queue is known to be failing."""
 
 
 class WriteBehind(Sink):
-    """Keeps the changes of this node's stores until the storage tier has them."""
+    """Queues the changes of this node's stores until the storage tier has them."""
 
     def __init__(
         self,
@@ -72,39 +72,39 @@ class WriteBehind(Sink):
         self._settings = settings
         self._link_to = link_to
         self._clock = clock
-        self._kept_there = kept_there
+        self._is_backed = kept_there
         self._thread: JournalThread | None = None
         self.senders: dict[int, Sender] = {}  # by storage node
-        self.aside = SetAside(self._bring_again, clock=clock)  # those of them that a storage node refuses while it takes others
+        self.aside = SetAside(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
         self._ledger = Ledger(self.aside)
-        self.pending = self._ledger.pending  # by store and key, the number of the change that some storage node has not taken
-        self._long = LongValues(self._bring, clock=clock)
+        self.pending = self._ledger.pending  # by store and key, the number of the unacknowledged change
+        self._large_values = LongValues(self._send_large, clock=clock)
         self.room = Room(timeout=settings.timeout, trouble=self.trouble, clock=clock)
-        # `solo`: no other node holds any of this; `failing`: the disk did not take the last change; it is tried again.
+        # `solo`: this node has the only copy of its data. `failing`: the last commit failed and is being retried.
         self.solo = self.failing = False
         works = "the queue for the storage tier can be written again"
         self._outage = Outage(_log, clock, "the queue for the storage tier cannot be written", works)
-        # By store: what came back from the tier in this turn, and under which stamp; it is not brought there again.
+        # By store, the keys and stamps loaded from the tier in this reactor iteration. They are not written back.
         self._reloaded: dict[str, dict[bytes, int]] = {}
-        # By storage node: who waits until it has everything up to a number.
-        self._awaited: dict[int, list[tuple[int, Deferred[None]]]] = {}
+        # By storage node, the Deferreds that wait for it to acknowledge a given number.
+        self._delivery_waiters: dict[int, list[tuple[int, Deferred[None]]]] = {}
         # The last number that is on disk.
         self._written = 0
-        # What goes from one storage node to another, and is in no memory here.
-        self._passing: set[Name] = set()
-        # What the next commit takes, steps behind the others, and who waits for it; what the one under way has.
+        # Records being copied between storage nodes that are not in this node's memory.
+        self._in_transit: set[Name] = set()
+        # Records, deltas (written after the records) and waiters of the next commit; then the state of the running commit.
         self._gathered: dict[Name, Queued] = {}
-        self._steps: dict[Name, Queued] = {}
-        self._held: list[Done] = []
+        self._deltas: dict[Name, Queued] = {}
+        self._commit_waiters: list[Done] = []
         self._committing = False
-        self._committing_held: list[Done] = []
+        self._running_commit_waiters: list[Done] = []
 
     # Start and stop
 
     def start(self) -> None:
-        """Open the queue and put what it holds into the stores; before the ports are open, and blocking.
+        """Open the queue and replay it into the stores. Blocks, so call it before the ports open.
 
-        Raises BackendRefusedError where it cannot be opened, or is damaged.
+        Raises BackendRefusedError if the queue cannot be opened or is corrupt.
         """
         queue = self._file.open()
         self._ledger.restored(queue)
@@ -118,32 +118,32 @@ class WriteBehind(Sink):
             record, kind = folded(changes), changes[-1].kind
             self._restore(record, kind)
             if kind > Kind.FLOOR:
-                self._long.lags(name, record.stamp)
+                self._large_values.lags(name, record.stamp)
         self._written = self._ledger.number
         self._thread = JournalThread(self._clock, "storage-queue")
         self._changes.add(self, received=False)
 
     def stop(self) -> Deferred[None]:
-        """Write what is gathered and close the queue; what it holds is brought after the next start."""
+        """Commit the buffered changes and close the queue. Its contents are sent after the next start."""
         for sender in self.senders.values():
             sender.stop()
         self.aside.stop()
-        self._long.stop()
+        self._large_values.stop()
         self.room.close()
         done: Deferred[None] = Deferred()
         if self._thread is None:
             done.callback(None)
             return done
         self._changes.drain()
-        self._hold(lambda _: self._close(done))
+        self._wait_for_commit(lambda _: self._close(done))
         return done
 
     def members(self, storage_nodes: Iterable[int]) -> None:
-        """Bring changes to these nodes, and to no other any more."""
+        """Set the storage nodes to which changes are sent."""
         wanted = set(storage_nodes)
         for node_id in self.senders.keys() - wanted:
             self.senders.pop(node_id).stop()
-            for _, brought in self._awaited.pop(node_id, ()):
+            for _, brought in self._delivery_waiters.pop(node_id, ()):
                 brought.errback(BackendUnavailableError("the storage node is no member any more"))
         for node_id in wanted - self.senders.keys():
             self.senders[node_id] = Sender(
@@ -151,51 +151,51 @@ class WriteBehind(Sink):
                 link=partial(self._link_to, node_id),
                 read=self._read,
                 written=lambda: self._written,
-                taken=self._taken,
+                taken=self._on_acknowledged,
                 refused=self._ledger.refused,
                 clock=self._clock,
             )
-        self._taken()
+        self._on_acknowledged()
         self.go()
 
     def go(self) -> None:
-        """A storage node can be reached again, or there is more to bring."""
+        """Wake all senders, after a commit or when a storage node becomes reachable."""
         for sender in self.senders.values():
             sender.go()
 
-    # What is known
+    # Queries
 
     def is_pending(self, store: str, key: bytes) -> bool:
-        """Whether a key has changed in a way that some storage node may not know: it must not be evicted (rule 11)."""
+        """Return whether a key has a change that a storage node may lack. Such a key must not be evicted (rule 11)."""
         name = (store, key, False)
         return name in self.pending or name in self._gathered
 
     def knows_better(self, store: str, key: bytes) -> bool:
-        """Whether this node has changed a key since the storage tier heard of it: where it is not here, there is none."""
-        return self.is_pending(store, key) and (store, key, False) not in self._passing
+        """Return whether the local state of a key is newer than the storage tier's. If so, a missing key was deleted."""
+        return self.is_pending(store, key) and (store, key, False) not in self._in_transit
 
     def catch_up(self) -> None:
-        """Take note of what has changed so far in this turn; at its end it is on its way."""
+        """Collect the changes made so far in this reactor iteration, and schedule their commit for its end."""
         self._changes.drain()
         self._changes.poke()
 
     @property
     def length(self) -> int:
-        """How many changes are on their way to the storage tier."""
+        """The number of changes that the storage tier has not acknowledged."""
         return len(self.pending) + len(self._gathered)
 
     @property
     def moving(self) -> int:
-        """How many of them storage nodes may take soon: they refuse the others."""
+        """The number of pending changes, not counting rejected ones."""
         return self.length - len(self.aside)
 
     @property
     def full(self) -> bool:
-        """Whether writes are to be refused until the storage tier has taken some."""
+        """Whether the queue is at its limit, so that writes must wait."""
         return self.length >= self._settings.queue
 
     def trouble(self) -> str:
-        """Say for operators why the storage tier does not take everything."""
+        """Return a message for operators on why the storage tier is not accepting all changes."""
         if not self.senders:
             return "no storage node is a member of the cluster"
         troubles = [trouble for sender in self.senders.values() if (trouble := sender.trouble)]
@@ -204,29 +204,29 @@ class WriteBehind(Sink):
         return "; ".join(troubles) or "it does not answer"
 
     def oldest_stamp(self) -> int:
-        """Return a stamp: what is earlier is no change that some storage node may not have."""
-        gathered = (queued.record.stamp for queued in self._gathered.values())
-        return min([self._ledger.oldest_stamp(), *gathered, *self._long.lagging.values()])
+        """Return a lower limit for the stamps of changes that a storage node may lack."""
+        buffered = (queued.record.stamp for queued in self._gathered.values())
+        return min([self._ledger.oldest_stamp(), *buffered, *self._large_values.lagging.values()])
 
     def reloaded(self, store: str, key: bytes, stamp: int) -> None:
-        """Hear that a record came from the tier: as long as it is that, it is no change."""
+        """Note a record loaded from the tier, so that it is not written back."""
         self._reloaded.setdefault(store, {})[key] = stamp
         self._changes.poke()
 
     def hurry(self) -> None:
-        """Somebody waits for room: where all that is pending is to be brought later, it is brought now."""
-        if self._long.lagging and self.moving <= len(self._long.lagging):
-            self._bring_all()
+        """Send the held-back large values now if nothing else is pending. Called while commands are blocked."""
+        if self._large_values.lagging and self.moving <= len(self._large_values.lagging):
+            self._send_all_large()
 
     def later(self, done: Done, line: str | None) -> None:
-        """Call ``done``, later: nobody is answered before his call has returned."""
+        """Call ``done`` in the next reactor iteration, so that it never runs before the caller has returned."""
         self._clock.callLater(0, done, line)
 
     # Sink
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Gather what was changed here, as it is now."""
-        if not self._kept_there(store):
+        """Buffer the current state of the locally changed keys."""
+        if not self._is_backed(store):
             return
         reloaded = self._reloaded.pop(store.name, {})
         for changes in (whole, deadlines):
@@ -235,82 +235,82 @@ class WriteBehind(Sink):
                 if record is not None:
                     if reloaded and reloaded.get(key) == record.stamp:
                         continue
-                    told = self._long.told(store, key, record)
+                    queued = self._large_values.told(store, key, record)
                 elif store.is_evicted(key):
                     continue
                 else:
-                    self._long.forget((store.name, key, False))
-                    told = Queued(0, StoredRecord(store.name, key, None, 0, store.tombstone(key) or change.stamp))
-                if told is not None:
-                    self._passing.discard(told.name)
-                    self._gather(told)
+                    self._large_values.forget((store.name, key, False))
+                    queued = Queued(0, StoredRecord(store.name, key, None, 0, store.tombstone(key) or change.stamp))
+                if queued is not None:
+                    self._in_transit.discard(queued.name)
+                    self._buffer(queued)
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Gather the floor; what was changed before, and is at or under it, need not be brought any more."""
-        if floor and self._kept_there(store):
-            self._gather(Queued(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
+        """Buffer the new floor. It supersedes earlier changes at or below it."""
+        if floor and self._is_backed(store):
+            self._buffer(Queued(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
 
     def add(self, record: StoredRecord) -> None:
-        """Have the tier get a record that it lacks, unless a change of the key is on its way there."""
+        """Queue a record that the tier lacks, unless a change of that key is already pending."""
         if not self.is_pending(record.store, record.key):
             store, name = self._keyspace.by_name(record.store), (record.store, record.key, False)
             if record.value is not None and (store is None or store.record(record.key) is None):
-                self._passing.add(name)
-            self._gather(Queued(0, record))
+                self._in_transit.add(name)
+            self._buffer(Queued(0, record))
             self._changes.poke()
 
     def brought(self, node_id: int) -> Deferred[None]:
-        """Return a Deferred that fires when a storage node has all that was added so far; it fails where that node leaves."""
+        """Return a Deferred that fires when a storage node has all changes queued so far, or fails if the node leaves."""
         if node_id not in self.senders:
             return fail(BackendUnavailableError("the storage node is no member"))
         self._changes.drain()
-        self._bring_all()
+        self._send_all_large()
         done: Deferred[None] = Deferred()
-        # What is gathered gets the next numbers.
-        self._awaited.setdefault(node_id, []).append((self._ledger.number + len(self._gathered), done))
+        # The buffered changes will get the next numbers.
+        self._delivery_waiters.setdefault(node_id, []).append((self._ledger.number + len(self._gathered), done))
         self._clock.callLater(0, self._commit)
-        self._tell_brought()
+        self._notify_delivered()
         self.senders[node_id].go()
         return done
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """The node where that was changed brings it."""
+        """Ignore replicated changes: the originating node sends them to the tier."""
 
     def turned(self) -> None:
-        """Commit what was gathered."""
+        """Commit the buffered changes."""
         self._commit()
 
     # Guard
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Done) -> bool:
-        """Hold the replies to writes until the disk has them (`hypercache.resp.contracts.Guard`)."""
+        """Hold the replies to writes until they are on disk (`hypercache.resp.contracts.Guard`)."""
         if not any("write" in entry.flags for entry in entries):
             return False
         self._changes.drain()
-        if not self._gathered and not self._steps and not self._committing:
+        if not self._gathered and not self._deltas and not self._committing:
             return False
-        self._hold(done)
+        self._wait_for_commit(done)
         return True
 
-    def _hold(self, done: Done) -> None:
-        if not self._gathered and not self._steps and self._committing:
-            self._committing_held.append(done)
+    def _wait_for_commit(self, done: Done) -> None:
+        if not self._gathered and not self._deltas and self._committing:
+            self._running_commit_waiters.append(done)
             return
-        self._held.append(done)
-        # At the end of the turn, with what else the turn brings.
+        self._commit_waiters.append(done)
+        # Commit at the end of the reactor iteration, together with its other writes.
         self._clock.callLater(0, self._commit)
 
-    # Inside
+    # Internals
 
-    def _gather(self, queued: Queued) -> None:
-        """Have the next commit take a change."""
+    def _buffer(self, queued: Queued) -> None:
+        """Buffer a change for the next commit."""
         name = queued.name
         if queued.kind is Kind.STEPS:
             self._ledger.keep(name)
-            self._steps[name] = _joined(self._steps.get(name), queued)
+            self._deltas[name] = _merge_deltas(self._deltas.get(name), queued)
         else:
             self._gathered[name] = queued
-            self._steps.pop(name, None)
+            self._deltas.pop(name, None)
 
     def _restore(self, record: StoredRecord, kind: Kind) -> None:
         store = self._keyspace.by_name(record.store, create=True)
@@ -324,38 +324,42 @@ class WriteBehind(Sink):
             store.apply_put(record.key, record.value, record.deadline, record.stamp)
 
     def _commit(self) -> None:
-        ledger = self._ledger
-        if self._committing or self._thread is None or not (self._gathered or self._steps or ledger.dropped or self._held):
+        index = self._ledger
+        if (
+            self._committing
+            or self._thread is None
+            or not (self._gathered or self._deltas or index.dropped or self._commit_waiters)
+        ):
             return
-        gathered, self._gathered = self._gathered, {}
-        steps, self._steps = self._steps, {}
-        added = ledger.add((*gathered.values(), *steps.values()))
-        dropped, ledger.dropped = ledger.dropped, []
-        self._committing, self._committing_held, self._held = True, self._held, []
-        self._run(partial(self._file.change, added, dropped)).addBoth(self._committed, gathered, steps, dropped, ledger.number)
+        buffered, self._gathered = self._gathered, {}
+        deltas, self._deltas = self._deltas, {}
+        added = index.add((*buffered.values(), *deltas.values()))
+        dropped, index.dropped = index.dropped, []
+        self._committing, self._running_commit_waiters, self._commit_waiters = True, self._commit_waiters, []
+        self._run(partial(self._file.change, added, dropped)).addBoth(self._committed, buffered, deltas, dropped, index.number)
 
     def _committed(
-        self, result: Any, gathered: dict[Name, Queued], steps: dict[Name, Queued], dropped: list[int], number: int
+        self, result: Any, buffered: dict[Name, Queued], deltas: dict[Name, Queued], dropped: list[int], number: int
     ) -> None:
         self._committing = False
-        held, self._committing_held = self._committing_held, []
+        waiters, self._running_commit_waiters = self._running_commit_waiters, []
         self.failing = isinstance(result, Failure)
         if isinstance(result, Failure):
             self._outage.failed(result.getErrorMessage(), LogLevel.error)
-            # Again, but for what has changed since.
-            for name, queued in steps.items():
+            # Retry the failed changes, except those superseded since.
+            for name, queued in deltas.items():
                 if name not in self._gathered:
-                    later = self._steps.get(name)
-                    self._steps[name] = queued if later is None else _joined(queued, later)
-            self._gathered = {**gathered, **self._gathered}
+                    later = self._deltas.get(name)
+                    self._deltas[name] = queued if later is None else _merge_deltas(queued, later)
+            self._gathered = {**buffered, **self._gathered}
             self._ledger.dropped += dropped
-            for done in held:
+            for done in waiters:
                 done(NOT_KEPT)
             self._clock.callLater(STORAGE_RETRY_SECONDS, self._commit)
             return
         self._outage.worked()
         self._written = number
-        for done in held:
+        for done in waiters:
             done(None)
         self.go()
         self._commit()
@@ -363,66 +367,66 @@ class WriteBehind(Sink):
     def _read(self, after: int) -> Deferred[list[Queued]]:
         return self._run(partial(self._file.read, after, self._settings.batch, STORAGE_BATCH_MAX_BYTES))
 
-    def _taken(self) -> None:
-        """Let go of what every storage node has; the next commit drops it from the disk."""
-        self._tell_brought()
+    def _on_acknowledged(self) -> None:
+        """Release the changes that all storage nodes have. The next commit deletes them from disk."""
+        self._notify_delivered()
         if not self.senders:
             return
         for name in self._ledger.taken(min(sender.position for sender in self.senders.values())):
-            self._passing.discard(name)
-            self._long.taken(name)
+            self._in_transit.discard(name)
+            self._large_values.taken(name)
         if self._ledger.dropped:
             self._commit()
         if len(self.room):
             self.hurry()
         self.room.look()
 
-    def _bring_again(self, numbers: list[int]) -> None:
+    def _retry_rejected(self, numbers: list[int]) -> None:
         def found(some: list[Queued]) -> None:
             for queued in some:
                 if queued.number in self.aside:
                     self._gathered.setdefault(queued.name, queued)
             self._commit()
 
-        # Where the disk fails, the next time will do.
+        # On a disk error, the next retry round tries again.
         self._run(partial(self._file.find, numbers)).addCallbacks(found, lambda _: None)
 
-    def _bring_all(self) -> None:
-        for name in list(self._long.lagging):
-            self._bring(name)
+    def _send_all_large(self) -> None:
+        for name in list(self._large_values.lagging):
+            self._send_large(name)
 
-    def _bring(self, name: Name) -> None:
-        """Have storage nodes get a long value as it is now."""
+    def _send_large(self, name: Name) -> None:
+        """Queue the current full value of a large key."""
         self._changes.drain()
-        lagging = self._long.lagging.get(name)
+        lagging = self._large_values.lagging.get(name)
         if lagging is None:
             return
         store = self._keyspace.by_name(name[0])
         record = store.record(name[1]) if store is not None else None
         if store is not None and record is not None and record.stamp >= lagging:
-            self._gather(self._long.whole(store, name[1], record))
+            self._buffer(self._large_values.whole(store, name[1], record))
             self._changes.poke()
             return
-        # It has expired, or its slot has gone: the queue alone has what was acknowledged.
-        self._long.put_off(name)
-        if self._committing or name in self._steps or name in self._gathered:
+        # The key has expired or its slot has moved, so only the queue has the acknowledged value.
+        self._large_values.put_off(name)
+        if self._committing or name in self._deltas or name in self._gathered:
             return
         numbers = self._ledger.numbers_of(name)
 
         def found(changes: list[Queued]) -> None:
-            if name in self.pending and self._ledger.numbers_of(name) == numbers and name not in self._steps:
-                self._long.forget(name)
+            if name in self.pending and self._ledger.numbers_of(name) == numbers and name not in self._deltas:
+                self._large_values.forget(name)
                 self._gathered.setdefault(name, Queued(0, folded(changes)))
                 self._commit()
 
         finding = self._run(partial(self._file.find, numbers))
         finding.addCallbacks(found, lambda _: None).addErrback(partial(_log.failure, "a long value cannot be brought"))
 
-    def _tell_brought(self) -> None:
-        for node_id, waiting in list(self._awaited.items()):
+    def _notify_delivered(self) -> None:
+        for node_id, waiting in list(self._delivery_waiters.items()):
             sender = self.senders.get(node_id)
             position = sender.position if sender is not None else -1
-            self._awaited[node_id] = [each for each in waiting if each[0] > position]
+            self._delivery_waiters[node_id] = [each for each in waiting if each[0] > position]
             for number, done in waiting:
                 if number <= position:
                     done.callback(None)
@@ -432,14 +436,14 @@ class WriteBehind(Sink):
             return fail(BackendUnavailableError("the queue for the storage tier is closed"))
         done: Deferred[Any] = Deferred()
 
-        def tell(result: Any, fault: BaseException | None) -> None:
+        def on_done(result: Any, fault: BaseException | None) -> None:
             if fault is None:
                 done.callback(result)
             else:
                 done.errback(Failure(fault))
 
         try:
-            self._thread.run(work, tell)
+            self._thread.run(work, on_done)
         except BusyError as error:
             return fail(error)
         return done
@@ -454,8 +458,8 @@ class WriteBehind(Sink):
         self._run(self._file.close).addBoth(closed)
 
 
-def _joined(first: Queued | None, then: Queued) -> Queued:
-    """Return steps of a key, and those that follow them, as one change."""
+def _merge_deltas(first: Queued | None, then: Queued) -> Queued:
+    """Concatenate two consecutive deltas of a key."""
     if first is None:
         return then
     commands = (first.record.value or b"") + (then.record.value or b"")
