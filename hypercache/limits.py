@@ -488,6 +488,11 @@ SUSPICION_WINDOW_COUNT: Final = 100
 SUSPICION_DEVIATION_MIN_SECONDS: Final = 0.1
 SUSPICION_PAUSE_SECONDS: Final = 1.0
 SUSPICION_REPORT_SECONDS: Final = 3.0
+# A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
+STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
+# How long it waits for a leader if it may serve without one, and how often it asks. Held commands time out later than that.
+STALL_CONFIRM_SECONDS: Final = 4.0
+STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
 PLAN_REPORT_SECONDS: Final = 3.0
 
 # Scripts

@@ -89,7 +89,7 @@ class ControlPlane:
         self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node may serve what others could serve
         self._stepping_back: Deferred[bool] | None = None
         self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns how many slots each node holds by the active ring
-        # Called with whom this node suspects, where that is not as it was.
+        # Called with the members that this node suspects while it is cut off from the majority; with none at other times.
         self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
         self._settings = settings
         self._options = raft_options(settings)
@@ -449,7 +449,7 @@ class ControlPlane:
         return self.state.shown(node_id)
 
     def _suspects_changed(self, suspects: frozenset[int]) -> None:
-        self.suspects_changed(suspects)
+        self._report_suspects()
         self._log_leadership()
 
     def _own(self) -> FoundCluster:
@@ -476,6 +476,18 @@ class ControlPlane:
             self._resigning.callback(None)
         if self._reconciler is not None:
             self._reconciler.poke()
+            self._report_suspects()
+
+    def _report_suspects(self) -> None:
+        """Let this node act on its own suspicion only if the log cannot decide for it (consistency.md, rule 6).
+
+        A node that reaches a leader, or a majority that can elect one, may only have lost its link to the suspect. The suspect then
+        still serves its slots, and taking them over would give them two primaries.
+        """
+        assert self._reconciler is not None
+        suspects, voters = self._reconciler.suspects, set(self.state.voters)
+        cut_off = not self.leader and 2 * len(voters - suspects) <= len(voters)
+        self.suspects_changed(suspects if cut_off else frozenset())
 
     def _link_to(self, node_id: int) -> PeerLink | None:
         return self._membership.link_to(node_id) if self._membership is not None else None

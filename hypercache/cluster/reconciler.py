@@ -123,7 +123,13 @@ class Reconciler:
 
     def poke(self) -> None:
         """See to the members soon: the control plane has changed, or who leads."""
-        if self._looking.running and self._poked is None and self._leads:
+        if not self._looking.running:
+            return
+        if not self._leads:
+            if self._told[0] != self._group.raft.leader:
+                # A failover waits for this report.
+                self._tell_leader()
+        elif self._poked is None:
             self._poked = self._clock.callLater(0, self._tend_now)
 
     def speak(self) -> None:
@@ -138,6 +144,8 @@ class Reconciler:
         if sender in members:
             suspects = frozenset(node.node_id for node in message.nodes if node.node_id in members)
             self._reports[sender] = (self._clock.seconds(), suspects)
+            if suspects & self.suspects:
+                self.poke()
 
     def phi(self, node_id: int) -> float:
         """Return how suspicious a member's silence is."""

@@ -282,6 +282,7 @@ class NodeService(Role):
         yield ensureDeferred(let_replies_out(self.clients, self._reactor, self.replicator.flush()))
         yield self.agreement.control.resign()
         self.sharing.quorum.stop()
+        self.sharing.fence.stop()
         self.agreement.stop()
         yield self.peering.leave()
         yield ensureDeferred(self.ports.close("cluster"))

@@ -60,6 +60,8 @@ class Keyspace:
         self.maxmemory = maxmemory  # the bound of all stores together, in bytes; 0 for none
         self.expires_unasked = True  # whether keys expire before somebody looks at them
         self.now_ms = 0  # the time of the current batch
+        # Called by `advance`, so before either engine runs or stamps a command at a later time.
+        self.before_advance: Callable[[], None] = lambda: None
         self.peak_bytes = 0  # the highest use of memory seen when asked
         self._origin = origin
         self._rng = rng
@@ -303,6 +305,7 @@ class Keyspace:
 
     def advance(self, now_ms: int) -> None:
         """Set the time of what follows, Unix milliseconds."""
+        self.before_advance()
         self.now_ms = now_ms
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
         if self._filling is None:

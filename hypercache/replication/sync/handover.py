@@ -8,6 +8,8 @@ is enough for a slot that was compared with the old primary before (`CatchingUp`
 these slots wait for a round trip. Others are compared, and served a part after another.
 
 It ends after `HANDOVER_MAX_SECONDS`: stores of level ``async`` go on without what a primary has that does not answer.
+
+A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
 
 from __future__ import annotations
@@ -67,8 +69,35 @@ class Handover:
         self._asked: dict[int, int] = {}
         self._jobs: dict[int, SyncJob] = {}
         self._retries: dict[int, Any] = {}
+        self._holding = False
+        # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
+        self._reclaimed = 0
         anti_entropy.awaited = lambda: int.from_bytes(self.waiting or b"")
         ring.changed.append(self._ring_changed)
+
+    def hold(self) -> None:
+        """Serve no slot until `release`: other nodes may have taken them over."""
+        self._holding = True
+        self._publish()
+
+    def release(self) -> None:
+        """Serve each slot again once its next replica has sent all its changes.
+
+        A replica that heard no majority may have served the slot on its own suspicion, which the log does not show.
+        """
+        view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
+        linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
+        reclaimed = []
+        for slot in slots_in(int.from_bytes(view.owned) & ~flags_of(self._old)):
+            source = next((node for node in view.holders(slot, view.table.length) if node in linked), NOBODY)
+            if source != NOBODY:
+                self._old[slot] = source
+                reclaimed.append(slot)
+        self._reclaimed |= flags_of(reclaimed)
+        self._holding = False
+        self._publish()
+        for source in set(self._old.values()):
+            self._begin(source)
 
     def _ring_changed(self, old: View, new: View) -> None:
         """See which slots have come to this node, and from whom."""
@@ -77,12 +106,13 @@ class Handover:
         self._old = {slot: source for slot, source in self._old.items() if new.primaries[slot] == own and source in there}
         asked = set()
         came = int.from_bytes(new.owned) & ~int.from_bytes(old.owned)
+        self._reclaimed &= ~came
         for slot in slots_in(came):
             was = old.primaries[slot]
             if was != NOBODY and was in there:
                 self._old[slot] = was
                 asked.add(was)
-        if asked or len(self._old) != before:
+        if asked or self._holding or len(self._old) != before:
             self._tidy()
         for source in asked:
             self._begin(source)
@@ -125,6 +155,7 @@ class Handover:
             self._again(source)
             return
         if answer.told:
+            self._settle(source, slots_in(flags_of(slots) & self._reclaimed))
             self.taken += self._settle(source, slots_in(flags_of(slots) & self._catching_up.level_with(source)))
         self._compare(source)
 
@@ -160,10 +191,13 @@ class Handover:
         for slot in settled:
             del self._old[slot]
         if settled:
-            self._tidy()
-            for told in self.changed:
-                told()
+            self._publish()
         return len(settled)
+
+    def _publish(self) -> None:
+        self._tidy()
+        for told in self.changed:
+            told()
 
     def _tidy(self) -> None:
         """Show what is waited for, and for nobody else."""
@@ -173,7 +207,8 @@ class Handover:
                 timer = timers.pop(source)
                 if timer.active():
                     timer.cancel()
-        if not self._old:
-            self.waiting = None
-            return
-        self.waiting = bytearray(flags_of(self._old).to_bytes(SLOTS))
+        waiting = flags_of(self._old)
+        self._reclaimed &= waiting
+        if self._holding:
+            waiting |= int.from_bytes(self._ring.view.owned)
+        self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
+from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.cluster_state.state import ControlState
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
@@ -45,6 +46,7 @@ class Sharing:
     """A node's share of the keys."""
 
     router: Router  # has commands run where their keys are; once `serve` was called
+    fence: StallFence  # likewise
     _server: ServerContext
 
     def __init__(
@@ -166,6 +168,10 @@ class Sharing:
         self._lease(peering, control)
         self.replication.repair.heard_until = self._heard_until
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
+        if server.waiting is not None:
+            self.handover.changed.append(server.waiting.moved)
+        self.fence = StallFence(control, self.ring, self.handover, clock=self._reactor, serves_alone=cluster.on_partition == "serve")
+        self._keyspace.before_advance = self.fence.check
         moved(self.ring.view, self.ring.view)
         if self._identity.rival:
             self._give_way()
@@ -218,7 +224,7 @@ class Sharing:
         moved(self.ring.view, self.ring.view)
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:
-        """Route around whom this node suspects, where stores of level ``async`` go on in a cluster that was cut in two."""
+        """Take over the slots of level ``async`` of these nodes, if this node serves while it is cut off from the majority."""
         if self._settings.cluster.on_partition == "serve":
             self.ring.suspect(suspects)
 
@@ -227,7 +233,11 @@ class Sharing:
         if self._identity.rival:
             self._give_way()
             return
+        self.fence.check()
         if self._settings.cluster.on_partition == "refuse":
+            if led and self.ring.refusing:
+                # It hears the leader before it has applied the entries that gave its slots to others.
+                self.fence.confirm()
             self.ring.refuse(refusing=not led)
         self.clocks.correct(latest=level)
         self._server.write_refusal = self.clocks.refusal()

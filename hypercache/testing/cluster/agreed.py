@@ -216,7 +216,7 @@ class AgreedLog:
         self._clock.schedule(self._way(), self._change, Configuration(voters, learners=learners))
 
     def read(self, seat: Seat) -> Deferred[None]:
-        """Confirm that a node leads."""
+        """Confirm that a node reaches the leader and has applied all entries."""
         read: Deferred[None] = Deferred()
         self._clock.schedule(self._way(), self._confirm, seat, read)
         return read
@@ -237,7 +237,7 @@ class AgreedLog:
             self._configure(configuration)
 
     def _confirm(self, seat: Seat, read: Deferred[None]) -> None:
-        if seat.leads and self._holds(seat.node_id):
+        if seat.leader and self._holds(seat.leader) and (seat.leads or seat.applied == self.last):
             read.callback(None)
         else:
             read.errback(NotLeaderError(0))

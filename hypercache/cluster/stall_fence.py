@@ -1,0 +1,116 @@
+"""Fence that keeps a node from serving by an outdated view of the ring (consistency.md, rule 6).
+
+A node stalls when its process is stopped, its machine is suspended, or one command runs for seconds. Other nodes may take over its
+slots meanwhile. A write that it ran afterwards on its old copy would get the latest stamp and overwrite theirs. So after a stall it
+holds commands on its slots of level ``async`` until a linearizable read of the Raft log shows that its view is current.
+
+Stores of level ``quorum`` and ``raft`` need no fence: they have leases and the read index.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+from twisted.logger import Logger
+
+from hypercache.errors import HyperCacheError
+from hypercache.limits import STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS, STALL_SECONDS
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IDelayedCall
+    from twisted.python.failure import Failure
+
+    from hypercache.net.ring_view import RingView
+    from hypercache.replicas.handover import Handover
+
+_log = Logger()
+
+
+class Log(Protocol):
+    """The Raft log as the fence uses it; `hypercache.cluster.control_plane.ControlPlane` provides it."""
+
+    @property
+    def leader(self) -> int:
+        """The id of the leader as far as this node knows; 0 for none."""
+
+    def read(self) -> Deferred[None]:
+        """Fire once this node has applied every entry that was committed before the call."""
+
+
+class StallFence:
+    """Detects stalls of this node, and holds its slots until its view is confirmed.
+
+    With ``serves_alone`` (``on_partition = "serve"``) a node that finds no leader within `STALL_CONFIRM_SECONDS` serves without the
+    confirmation, like any node that is cut off.
+    """
+
+    def __init__(self, log: Log, ring: RingView, handover: Handover, *, clock: Any, serves_alone: bool) -> None:
+        self.stalls = 0  # stalls after which the view had to be confirmed
+        self._log = log
+        self._ring = ring
+        self._handover = handover
+        self._clock = clock
+        self._serves_alone = serves_alone
+        self._checked_at: float = clock.seconds()
+        # Numbers the confirmations: a read that began before the latest stall proves nothing.
+        self._round = 0
+        self._give_up_at = 0.0
+        self._reading = False
+        self._retry: IDelayedCall | None = None
+
+    def check(self) -> None:
+        """Detect a stall. Call it before commands run at a later time, and at least twice per `STALL_SECONDS`."""
+        now = self._clock.seconds()
+        gap, self._checked_at = now - self._checked_at, now
+        if gap > STALL_SECONDS and self._ring.committed.everyone():
+            self.stalls += 1
+            _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
+            self.confirm()
+
+    def confirm(self) -> None:
+        """Hold this node's slots until a read of the log that begins now has finished."""
+        self._round += 1
+        self._reading = False
+        self._give_up_at = self._clock.seconds() + STALL_CONFIRM_SECONDS
+        self._handover.hold()
+        self._schedule(0)
+
+    def stop(self) -> None:
+        """Cancel the confirmation that is under way."""
+        self._round += 1
+        if self._retry is not None and self._retry.active():
+            self._retry.cancel()
+
+    def _schedule(self, delay: float) -> None:
+        if self._retry is not None and self._retry.active():
+            self._retry.cancel()
+        self._retry = self._clock.callLater(delay, self._attempt)
+
+    def _attempt(self) -> None:
+        number = self._round
+        self.check()
+        if number != self._round:
+            return
+        if self._serves_alone and not self._log.leader and self._clock.seconds() >= self._give_up_at:
+            _log.warn("no leader has confirmed the view of this node; it serves as one that is cut off")
+            self._release()
+            return
+        self._schedule(STALL_CONFIRM_RETRY_SECONDS)
+        if not self._reading:
+            self._reading = True
+            self._log.read().addCallbacks(self._confirmed, self._failed, (number,), {}, (number,), {})
+
+    def _confirmed(self, _: None, number: int) -> None:
+        self.check()
+        if number == self._round:
+            self._release()
+
+    def _failed(self, failure: Failure, number: int) -> None:
+        failure.trap(HyperCacheError)
+        if number == self._round:
+            self._reading = False
+
+    def _release(self) -> None:
+        self.stop()
+        self._handover.release()
