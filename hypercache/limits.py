@@ -145,6 +145,13 @@ REST_HEARTBEATS_COUNT: Final = 4
 LINK_SILENCE_SECONDS: Final = 5.0
 LINK_LINGER_SECONDS: Final = 5.0
 INCUMBENT_SILENCE_SECONDS: Final = 2.0
+# A member that was not heard for this long, and for at least this many heartbeats, is probed through this many others at a time.
+RELAY_AFTER_SECONDS: Final = INCUMBENT_SILENCE_SECONDS
+RELAY_AFTER_HEARTBEATS_COUNT: Final = 4
+RELAY_PROBES_COUNT: Final = 3
+# The data of one Relay message, and the unacknowledged bytes in one direction of a tunnel; at that limit its link waits.
+RELAY_PIECE_BYTES: Final = 32 * KIB
+TUNNEL_WINDOW_BYTES: Final = 512 * KIB
 ANSWER_SILENCE_SECONDS: Final = 30.0
 PENDING_ANSWERS_MAX_COUNT: Final = 1024
 PEER_OUTPUT_PAUSE_BYTES: Final = 8 * MIB

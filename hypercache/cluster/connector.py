@@ -18,6 +18,7 @@ from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from hypercache.cluster.members import Member
     from hypercache.cluster.membership import Membership
     from hypercache.net.peers.factory import PeerLink
 
@@ -57,6 +58,16 @@ class Joining:
             if reach.link is link:
                 reach.renew()
 
+    async def link_through(self, endpoint: Any, member: Member) -> None:
+        """Link a member over another transport than a connection to its address. Raises HyperCacheError if that fails."""
+        address = member.address
+        link = await self._dialer.open(address, member.node_id, base_peer=False, endpoint=endpoint)
+        try:
+            await self._introduce(link, address)
+        except BaseException as error:
+            link.lose(str(error) or "the attempt was given up")
+            raise
+
     def identified(self, address: str, node_id: int) -> None:
         """Learn which node is behind an address; no other node is."""
         if address in self.seeds:
@@ -71,9 +82,9 @@ class Joining:
         targets = {
             address: node_id
             for address, node_id in self.seeds.items()
-            if node_id != self._membership.identity.node_id and (node_id not in members or members[node_id].link is None)
+            if node_id != self._membership.identity.node_id and (node_id not in members or not members[node_id].has_direct_link)
         }
-        targets |= {member.address: member.node_id for member in members.values() if member.link is None and member.address}
+        targets |= {member.address: member.node_id for member in members.values() if not member.has_direct_link and member.address}
         return targets
 
     def _tend(self) -> None:
@@ -98,7 +109,7 @@ class Joining:
                 reach.spoke_hello = member is not None and member.extended
                 reach.start()
 
-    async def _introduce(self, link: PeerLink, reach: Reach) -> None:
+    async def _introduce(self, link: PeerLink, address: str) -> None:
         """Ask to be a member over a connected link, and take its peer for one. Raises HyperCacheError if either side refuses."""
         if self._stopped:
             raise LinkLostError("this node shuts down")
@@ -121,12 +132,12 @@ class Joining:
             raise LinkLostError(f"it belongs to cluster {answer.cluster_id}, this node to {own}")
         if not identity.cluster_id:
             membership.adopt_cluster(answer.cluster_id, extended=link.extended)
-            _log.info("joined cluster {id} at {address}", id=answer.cluster_id, address=reach.address)
+            _log.info("joined cluster {id} at {address}", id=answer.cluster_id, address=address)
         if not link.extended:
             # A base peer has no Hello to say who it is: its address stands for it.
-            link.node_id = membership.stand_in_id(reach.address)
-            self.identified(reach.address, link.node_id)
-        membership.admit(link, reach.address, NodeType.CACHE)
+            link.node_id = membership.stand_in_id(address)
+            self.identified(address, link.node_id)
+        membership.admit(link, address, NodeType.CACHE)
         if not link.member:
             raise PassingError(link.ending)
 

@@ -80,11 +80,12 @@ class Dialer:
         wait: float = min(self._max_seconds, self._first_seconds * 2 ** min(failures, _DOUBLINGS_MAX))
         return wait * self._rng.uniform(0.5, 1.0)
 
-    async def open(self, address: str, meant_id: int, *, base_peer: bool) -> PeerLink:
+    async def open(self, address: str, meant_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
         """Open a link; return it once it is connected.
 
         ``meant_id`` is the expected node, 0 for any. A ``base_peer`` knows no Hello, and is sent none. Raises UnspokenError if the
-        peer knows no Hello, and another HyperCacheError, with the reason, if there can be no link.
+        peer knows no Hello, and another HyperCacheError, with the reason, if there can be no link. An ``endpoint`` is used
+        instead of a TCP connection to the address.
         """
         host, port = parse_address(address)
         link = PeerLink(self._factory, dialled=True)
@@ -93,7 +94,7 @@ class Dialer:
         if self._secure is not None:
             factory = self._secure(factory, host)
         link.machine.dial()
-        connecting = maybeDeferred(self._endpoint_for(host, port).connect, factory)
+        connecting = maybeDeferred((endpoint or self._endpoint_for(host, port)).connect, factory)
         try:
             await connecting
         except BaseException:
@@ -123,14 +124,14 @@ class Reach:
         address: str,
         meant_id: int,
         dialer: Dialer,
-        introduce: Callable[[PeerLink, Reach], Coroutine[Deferred[Any], Any, None]],
+        introduce: Callable[[PeerLink, str], Coroutine[Deferred[Any], Any, None]],
     ) -> None:
         self.address = address
         self.link: PeerLink | None = None  # the link that it keeps; None while there is none
         self.spoke_hello = False  # the node there has said Hello before: it is no base peer, and is never taken for one
         self._meant_id = meant_id  # the node that is meant; 0 for whichever is there
         self._dialer = dialer
-        # Makes a connected link one of the cluster's; called with the link and this, it fails where that cannot be.
+        # Makes a connected link one of the cluster's; called with the link and the address, it fails where that cannot be.
         self._introduce = introduce
         self._base_peer = False
         # Since when there is no link, and why: attempts may fail in two ways by turns.
@@ -193,7 +194,7 @@ class Reach:
             self._base_peer = not self.spoke_hello and self._dialer.base_peers_allowed
             raise
         try:
-            await self._introduce(link, self)
+            await self._introduce(link, self.address)
         except BaseException as error:
             self._base_peer = False
             link.lose(str(error) or "the attempt was given up")

@@ -39,6 +39,11 @@ class Member(msgspec.Struct):
     link: PeerLink | None = None
     extended: bool = False  # it has said Hello: it is no base peer, and is never taken for one
 
+    @property
+    def has_direct_link(self) -> bool:
+        """Whether it is linked without a relay."""
+        return self.link is not None and not self.link.relay
+
 
 class NodeFacts(msgspec.Struct, frozen=True):
     """What a node tells others about itself."""

@@ -2,6 +2,7 @@
 
 Every member keeps one link to every other. A node dials the addresses it was told to join and the members it has no link to. Two
 links between the same nodes settle to one: the higher boot number stays, then the one that the node with the smaller id dialled.
+A direct link replaces a relayed one (`hypercache.cluster.relay`).
 """
 
 from __future__ import annotations
@@ -129,6 +130,10 @@ class Membership:
     def links(self) -> list[PeerLink]:
         """Return the links to members."""
         return [member.link for member in self._members.values() if member.link is not None]
+
+    async def link_through(self, endpoint: Any, member: Member) -> None:
+        """Link a member over a tunnel. Raises HyperCacheError if that fails."""
+        await self._joining.link_through(endpoint, member)
 
     # What this node says
 
@@ -325,7 +330,10 @@ class Membership:
         member.extended = member.extended or link.extended
         link.member = True
         link.when_lost().addCallback(self._lost, member, link)
-        _log.info("node {node} at {address} is linked", node=_shown(link), address=link.address)
+        if link.relay:
+            _log.warn("node {node} cannot be reached directly; node {id} relays the link", node=_shown(link), id=link.relay)
+        else:
+            _log.info("node {node} at {address} is linked", node=_shown(link), address=link.address)
         update = self.ring()
         for each in self.links() if self.version != version else [link]:
             each.send(update)
@@ -362,7 +370,7 @@ class Membership:
         """Let go of a link that another one replaces; what was asked over it is answered over it still, where it lives."""
         old.factory.metrics.links_replaced += 1
         same_boot = old.boot == new.boot and old.extended and new.extended
-        if same_boot and not self._is_silent(old):
+        if same_boot and not self._is_silent(old) and (old.relay or not new.relay):
             self.link_moved(old, new)
             old.retire("another link to that node replaces it")
             return
@@ -376,6 +384,9 @@ class Membership:
             return self._is_silent(incumbent)
         if link.boot != incumbent.boot:
             return link.boot > incumbent.boot
+        if bool(link.relay) != bool(incumbent.relay):
+            # The node that opens a tunnel decides: the direct link may be dead only towards it.
+            return not link.relay or not link.dialled or self._is_silent(incumbent)
         if self._is_silent(incumbent) or link.dialled == incumbent.dialled:
             # The incumbent is dead, or the same side dialled twice: it has lost the first.
             return True

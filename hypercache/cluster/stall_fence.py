@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
 
-    from hypercache.net.ring_view import RingView
-    from hypercache.replicas.handover import Handover
+    from hypercache.replication.ring_view import RingView
+    from hypercache.replication.sync.handover import Handover
 
 _log = Logger()
 

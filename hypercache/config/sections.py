@@ -86,6 +86,7 @@ class ClusterSettings(_Section, frozen=True):
     vnodes: int = limits.VNODES_COUNT
     routing: str = "forward"
     on_partition: str = "serve"
+    relay: bool = True
     forward_timeout: float = limits.FORWARD_TIMEOUT_SECONDS
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import Final
+from typing import Final, NamedTuple
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES
@@ -12,6 +12,14 @@ ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 """Where a port listens that takes connections at all of the machine's addresses."""
 
 _NOT_IN_HOSTS: Final = frozenset(" /@,=")
+
+
+class RelayedAddress(NamedTuple):
+    """The peer address of a relayed connection: host, port and node id of the relay."""
+
+    host: str
+    port: int
+    relay: int
 
 
 def parse_address(text: str, *, lowest_port: int = 1) -> tuple[str, int]:

@@ -77,6 +77,22 @@ class Capability(IntFlag):
     # Bit 12 is not to be used: there are nodes that mean seals by HMAC with it.
     SEALS = 1 << 13
     """Where frames are signed, it takes one Seal for all of a write."""
+    RELAY = 1 << 15
+    """It relays the links of other nodes, and accepts relayed links."""
+
+
+class RelayKind(IntEnum):
+    """The purpose of a Relay message."""
+
+    PROBE = 0
+    """Asks whether the target can be reached through the relay."""
+    PROBE_REPLY = 1
+    OPEN = 2
+    DATA = 3
+    """Bytes of the tunnel, from the offset on."""
+    ACK = 4
+    """The sender has read the tunnel up to the offset."""
+    CLOSE = 5
 
 
 class CommandFlag(IntFlag):

@@ -19,6 +19,7 @@ from hypercache.limits import (
     SIGNATURE_BYTES,
     TRANSFER_MIN_BYTES,
 )
+from hypercache.net.addresses import RelayedAddress
 from hypercache.net.layers.pipeline import Layering
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import Taking, taking_for
@@ -66,6 +67,7 @@ class PeerLink(SendingLink):
         secured: that has shaken hands.
         meant: whom it was dialled for; None where the peer dialled.
         member: the peer is a member of the cluster.
+        relay: the id of the node that relays it; 0 for a direct link.
         node_id, boot: the peer's, 0 while unknown.
         greeting: what the peer said of itself; None of a base peer.
         said: what this node said of itself over it; None to a base peer.
@@ -88,7 +90,7 @@ class PeerLink(SendingLink):
         self.secure = self.secured = False
         self.meant: Meant | None = None
         self.member = False
-        self.node_id = self.boot = 0
+        self.node_id = self.boot = self.relay = 0
         self.greeting: Hello | HelloReply | None = None
         self.said: Hello | HelloReply | None = None
         self.key_id = ""
@@ -120,7 +122,9 @@ class PeerLink(SendingLink):
 
     def makeConnection(self, transport: Any) -> None:
         """Take the transport."""
-        self.address = _shown(transport.getPeer())
+        peer = transport.getPeer()
+        self.address = _shown(peer)
+        self.relay = peer.relay if isinstance(peer, RelayedAddress) else 0
         super().makeConnection(transport)
 
     def connectionMade(self) -> None:

@@ -14,6 +14,7 @@ from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
 from hypercache.cluster.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.membership import Membership
+from hypercache.cluster.relay import Relays
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.providers import provider_named
@@ -23,6 +24,7 @@ from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudget
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
+from hypercache.net.peers.handlers import ToldHandler
 from hypercache.net.peers.retry import Retrying
 from hypercache.net.peers.write_queue import BatchLimits
 from hypercache.net.schema_handler import SchemaHandler
@@ -30,7 +32,8 @@ from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins, plugin_handlers
 from hypercache.roles.settings.capabilities import configured_capabilities
-from hypercache.wire import Message, NodeType
+from hypercache.wire import Capability, Message, NodeType
+from hypercache.wire.messages import Relay
 
 if TYPE_CHECKING:
     import random
@@ -120,6 +123,8 @@ class Peering:
         self.clock_heard: Callable[[int, int], None] = lambda *_: None
         self.membership: Membership | None = None  # who is a member; None until `join`
         self._heartbeats: Heartbeats | None = None
+        self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
+        self._relays: Relays | None = None
 
     def watch_links(self, watcher: Any) -> None:
         """Have somebody told of links to members, by ``link_up``, ``link_down`` and ``link_moved``; before `join`."""
@@ -187,6 +192,10 @@ class Peering:
             ),
         ):
             self._router.add(handler)
+        if self._may_relay:
+            self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)
+            self._router.add(ToldHandler(Relay, self._relays.received))
+            self._relays.start()
         self._heartbeats = Heartbeats(
             membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
         )
@@ -213,6 +222,10 @@ class Peering:
         """Return the link to a member, None while it cannot be reached."""
         return self.membership.link_to(node_id) if self.membership is not None else None
 
+    def dead_links(self) -> list[tuple[int, int, int]]:
+        """Return both ends and the relay of each relayed link in which this node takes part."""
+        return self._relays.dead_links() if self._relays is not None else []
+
     def reread(self) -> None:
         """Take certificates and keys anew, where they have changed."""
         if self._tls is not None:
@@ -225,6 +238,8 @@ class Peering:
         self._replication.stop()
         if self._heartbeats is not None:
             self._heartbeats.stop()
+        if self._relays is not None:
+            self._relays.stop()
         if self._tls is not None:
             self._tls.stop()
         if self.membership is None:
@@ -246,6 +261,8 @@ class Peering:
     def _link_down(self, link: PeerLink) -> None:
         for watcher in self._watchers:
             watcher.link_down(link)
+        if self._relays is not None:
+            self._relays.link_down(link)
         if self._control is not None:
             self._control.link_down(link)
 
@@ -271,6 +288,8 @@ class Peering:
 
     def _capabilities(self) -> int:
         capabilities = configured_capabilities(int(CAPABILITIES) & ~self.withheld_capabilities, self._settings)
+        if self._may_relay:
+            capabilities |= int(Capability.RELAY)
         return capabilities | self._role_capabilities | self._plugins.capabilities
 
     def _advertised(self, host: Any) -> str:

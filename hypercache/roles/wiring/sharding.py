@@ -170,7 +170,9 @@ class Sharing:
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
             self.handover.changed.append(server.waiting.moved)
-        self.fence = StallFence(control, self.ring, self.handover, clock=self._reactor, serves_alone=cluster.on_partition == "serve")
+        self.fence = StallFence(
+            control, self.ring, self.handover, clock=self._reactor, serves_alone=cluster.on_partition == "serve"
+        )
         self._keyspace.before_advance = self.fence.check
         moved(self.ring.view, self.ring.view)
         if self._identity.rival:

@@ -80,6 +80,19 @@ class Suspicion(Message, frozen=True, gc=False):
     nodes: tuple[SuspectedNode, ...]
 
 
+class Relay(Message, frozen=True, gc=False):
+    """Part of a link between two nodes that cannot reach each other; a third node passes it on to the target. Never answered."""
+
+    TYPE = 0x7A
+    PARTS = (u8("kind"), u64("source"), u64("target"), u64("tunnel"), u64("offset"), rest("data"))
+    kind: int  # see `hypercache.wire.codes.RelayKind`
+    source: int
+    target: int
+    tunnel: int  # chosen by the node that opens it
+    offset: int
+    data: bytes
+
+
 class PlanReport(Message, frozen=True, gc=False):
     """Tells the leader how far a node is with the slots that a rebalancing plan gives it; never answered."""
 
