@@ -70,6 +70,9 @@ def show(report: dict[str, Any], console: Console) -> None:
     if node["disk_full"]:
         console.print("its disk is full: it takes no part in decisions", style="red", highlight=False)
     _show_whole(_members(report["members"], names), console)
+    for link in report.get("dead_links", ()):
+        one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
+        console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
     if report["stores"]:
         _show_whole(_stores(report["stores"], report["replicas"]), console)
     if report["ring"]:

@@ -99,7 +99,7 @@ class NodeService(Role):
         self.loading = self._make_loading(server)
 
         # The port for operators.
-        self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), control.status)
+        self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), self._status)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
         self._tending = Duty(self._tend, reactor, rests=True)
@@ -301,6 +301,10 @@ class NodeService(Role):
         yield super().stopService()
 
     # Running
+
+    def _status(self) -> dict[str, Any]:
+        dead_links = [{"between": [one, other], "relay": relay} for one, other, relay in self.peering.dead_links()]
+        return self.agreement.control.status() | {"dead_links": dead_links}
 
     def _tend(self) -> None:
         """Do background work in the stores, in steps: clients are served between them."""

@@ -148,6 +148,7 @@ class ChaosCluster:
         nodes: by number.
         companions: the proxies and storage nodes.
         wires: the network between them.
+        own_settings: returns the settings that only the node of a number has.
     """
 
     def __init__(self, directory: Path, rng: random.Random, settings: tuple[str, ...] = (), clocks: tuple[float, ...] = ()) -> None:
@@ -160,6 +161,7 @@ class ChaosCluster:
         self._options = [part for setting in settings for part in ("--set", setting)]
         self._relay_ports: list[int] = []
         self._clocks = clocks
+        self.own_settings: Callable[[int], tuple[str, ...]] = lambda _: ()
 
     async def __aenter__(self) -> Self:
         return self
@@ -196,7 +198,8 @@ class ChaosCluster:
         self._relay_ports.append(relay_port)
         join = [part for port in self._relay_ports[:number] for part in ("--join", f"127.0.0.1:{port}")]
         clock = self._clocks[number] if number < len(self._clocks) else 0.0
-        node = ChaosNode(self.directory / f"node{number}", number, relay_port, *self._options, *join, clock=clock)
+        own = [part for setting in self.own_settings(number) for part in ("--set", setting)]
+        node = ChaosNode(self.directory / f"node{number}", number, relay_port, *self._options, *own, *join, clock=clock)
         self.nodes.append(node)
         return node
 
