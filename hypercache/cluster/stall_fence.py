@@ -2,7 +2,7 @@
 
 A node stalls when its process is stopped, its machine is suspended, or one command runs for seconds. Other nodes may take over its
 slots meanwhile. A write that it ran afterwards on its old copy would get the latest stamp and overwrite theirs. So after a stall it
-holds commands on its slots of level ``async`` until a linearizable read of the Raft log shows that its view is current.
+holds all commands on stores of level ``async`` until a linearizable read of the Raft log shows that its view is current.
 
 Stores of level ``quorum`` and ``raft`` need no fence: they have leases and the read index.
 """
@@ -41,8 +41,8 @@ class Log(Protocol):
 class StallFence:
     """Detects stalls of this node, and holds its slots until its view is confirmed.
 
-    With ``serves_alone`` (``on_partition = "serve"``) a node that finds no leader within `STALL_CONFIRM_SECONDS` serves without the
-    confirmation, like any node that is cut off.
+    A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. It then serves if ``serves_alone``
+    (``on_partition = "serve"``), and refuses otherwise.
     """
 
     def __init__(self, log: Log, ring: RingView, handover: Handover, *, clock: Any, serves_alone: bool) -> None:
@@ -92,8 +92,10 @@ class StallFence:
         self.check()
         if number != self._round:
             return
-        if self._serves_alone and not self._log.leader and self._clock.seconds() >= self._give_up_at:
-            _log.warn("no leader has confirmed the view of this node; it serves as one that is cut off")
+        if not self._log.leader and self._clock.seconds() >= self._give_up_at:
+            _log.warn("no leader has confirmed the view of this node; it counts as cut off from the majority")
+            if not self._serves_alone:
+                self._ring.refuse(refusing=True)
             self._release()
             return
         self._schedule(STALL_CONFIRM_RETRY_SECONDS)

@@ -103,6 +103,8 @@ class Consensus:
         self._retry_call: Any = None
         self._withheld_call: Any = None
         self._next_tick = 0.0
+        # When the tick timer is due: later than the next tick while the node is idle.
+        self._wake_at = 0.0
         self._rest = rest_of(clock)
         # A leader that rests is heard once in a rest's tick: followers must wait for two of those.
         self._may_sleep = limits.tick < REST_TICK_SECONDS <= limits.tick * raft.options.election_ticks / 2
@@ -386,6 +388,7 @@ class Consensus:
         if self._sleeps:
             self._rest.on_wake(self._wake)
             seconds = min(seconds + (self.raft.ticks_left - 1) * self._limits.tick, until_due(self._clock, REST_TICK_SECONDS))
+        self._wake_at = self._clock.seconds() + seconds
         self._tick_call = self._clock.callLater(seconds, self._tick)
         if self.raft.has_ready or self._reads.wanted:
             # Most ticks bring nothing: a turn of the reactor for each would be the most of what an idle node costs.
@@ -408,17 +411,24 @@ class Consensus:
             self._fail(error)
 
     def _deliver_ticks(self) -> None:
-        """Let the ticks pass that are due, those of a pause too: a lease may have ended in it."""
+        """Let the ticks pass that are due.
+
+        Time in which this node was stalled is not silence of its peers: their messages may be waiting in its sockets. Counting it
+        would make a leader step down, or followers elect another, although all are alive. Only a leader with a lease counts it,
+        because the lease may have ended.
+        """
         late = self._clock.seconds() - self._next_tick
         if late < 0:
             return
         tick = self._limits.tick
         due = 1 + int(late / tick)
+        slept = max(0, round((self._wake_at - self._next_tick) / tick))
+        counted = due if self.leads and self.raft.options.lease_ticks else slept + 1
         self._next_tick += due * tick
         # More than that teaches the core nothing.
-        for _ in range(min(due, 2 * self.raft.options.election_ticks)):
+        for number in range(min(due, 2 * self.raft.options.election_ticks)):
             # A node that can write no vote calls no election.
-            if self._disk is Disk.SOUND:
+            if number < counted and self._disk is Disk.SOUND:
                 self.raft.tick()
             self._proposals.tick()
             self._reads.tick()

@@ -300,3 +300,16 @@ def test_reads_that_are_refused_wait_for_a_tick_before_they_are_asked_again() ->
     assert len([out for out in stale.sent if isinstance(out.message, ReadIndex)]) <= 2
     group.until(lambda: read.called)
     assert outcome(read) is None
+
+
+@pytest.mark.parametrize("seconds", [1.5, 2.5, 30.0])
+def test_a_stall_of_all_members_causes_no_election(seconds: float) -> None:
+    group = Group(3)
+    leader = group.elect(1)
+    group.run(0.5)
+    term = leader.driver.raft.term
+    group.clock.advance(seconds)
+    for _ in range(100):
+        assert [member.driver.raft.leader for member in group.members.values()] == [1, 1, 1]
+        group.run(0.02)
+    assert leader.driver.raft.term == term

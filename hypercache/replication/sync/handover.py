@@ -51,6 +51,7 @@ class Handover:
         taken: how many slots were taken over from others.
         compared: how many of them had to be compared for that.
         given_up: how many were served without an answer of the old primary.
+        holding: whether all slots are waiting, between `hold` and `release`.
     """
 
     def __init__(self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchingUp, *, clock: Any) -> None:
@@ -59,6 +60,7 @@ class Handover:
         self.taken = 0
         self.compared = 0
         self.given_up = 0
+        self.holding = False
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
@@ -69,15 +71,14 @@ class Handover:
         self._asked: dict[int, int] = {}
         self._jobs: dict[int, SyncJob] = {}
         self._retries: dict[int, Any] = {}
-        self._holding = False
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
         anti_entropy.awaited = lambda: int.from_bytes(self.waiting or b"")
         ring.changed.append(self._ring_changed)
 
     def hold(self) -> None:
-        """Serve no slot until `release`: other nodes may have taken them over."""
-        self._holding = True
+        """Have commands on all slots wait until `release`: the view may be outdated, and the peers may have closed their links."""
+        self.holding = True
         self._publish()
 
     def release(self) -> None:
@@ -94,7 +95,7 @@ class Handover:
                 self._old[slot] = source
                 reclaimed.append(slot)
         self._reclaimed |= flags_of(reclaimed)
-        self._holding = False
+        self.holding = False
         self._publish()
         for source in set(self._old.values()):
             self._begin(source)
@@ -112,7 +113,7 @@ class Handover:
             if was != NOBODY and was in there:
                 self._old[slot] = was
                 asked.add(was)
-        if asked or self._holding or len(self._old) != before:
+        if asked or len(self._old) != before:
             self._tidy()
         for source in asked:
             self._begin(source)
@@ -209,6 +210,7 @@ class Handover:
                     timer.cancel()
         waiting = flags_of(self._old)
         self._reclaimed &= waiting
-        if self._holding:
-            waiting |= int.from_bytes(self._ring.view.owned)
-        self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None
+        if self.holding:
+            self.waiting = bytearray(b"\1" * SLOTS)
+        else:
+            self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None

@@ -240,7 +240,9 @@ class Sharing:
             if led and self.ring.refusing:
                 # It hears the leader before it has applied the entries that gave its slots to others.
                 self.fence.confirm()
-            self.ring.refuse(refusing=not led)
+            if led or not self.handover.holding:
+                # After a stall the fence gives it time to find the leader.
+                self.ring.refuse(refusing=not led)
         self.clocks.correct(latest=level)
         self._server.write_refusal = self.clocks.refusal()
 
