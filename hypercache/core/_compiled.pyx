@@ -7,7 +7,7 @@ of tests holds for both.
 
 cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_SetItem
 from cpython.mem cimport PyMem_Free
 from cpython.object cimport PyObject
@@ -83,6 +83,7 @@ include "commands/large/sets.pxi"
 include "commands/large/sorted_sets.pxi"
 include "commands/large/lists.pxi"
 include "commands/large/dispatch.pxi"
+include "commands/large/decoding.pxi"
 include "engine/scripts.pxi"
 include "engine/transactions.pxi"
 include "commands/streams.pxi"

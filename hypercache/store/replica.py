@@ -13,7 +13,7 @@ import msgspec
 from hypercache.core import COMPILED
 from hypercache.slots import slot_of
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
-from hypercache.values import Encoded, decoded, encoded, measured
+from hypercache.values import Encoded, encoded, measured
 
 if TYPE_CHECKING:
     import random
@@ -328,7 +328,7 @@ class Replica:
     def _take(self, key: bytes, value: Any, deadline: int, stamp: int) -> None:
         """Take a record that another node wrote; where nodes expire keys alone, one that has expired leaves a tombstone."""
         if type(value) is Encoded:
-            value = decoded(value)
+            value = self.table.decode(value)
             self._watch_parts(key, value)
         self.table.observe(stamp)
         if deadline and deadline <= self.now_ms and self._expires_alone:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from xxhash import xxh64_intdigest
 
 from hypercache.slots import SLOTS, slot_of
-from hypercache.values import measured, type_of
+from hypercache.values import decoded, measured, type_of
 
 if TYPE_CHECKING:
     import random
@@ -312,6 +312,10 @@ class Table:
     def volatile_in(self, slot: int) -> int:
         """Return how many records of a slot have a deadline."""
         return sum(deadline != 0 for _, deadline, _ in self._slots[slot].values())
+
+    def decode(self, value: bytes) -> Any:
+        """Return an `Encoded` value in a form that `put` accepts. Raises MalformedMessageError if it is damaged."""
+        return decoded(value)
 
     def count_among(self, owned: Sequence[int]) -> int:
         """Return how many records the slots hold that have a 1 there."""

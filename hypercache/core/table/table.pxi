@@ -315,6 +315,12 @@ cdef class Table:
         cdef Node* node = self.slot_node(slot)
         return 0 if node == NULL else node.expiring
 
+    def decode(self, value not None):
+        """Return an `Encoded` value in a form that `put` accepts. Raises MalformedMessageError if it is damaged."""
+        cdef const uint8_t* data = <const uint8_t*>PyBytes_AsString(value)
+        collection = decode_large(data, PyBytes_GET_SIZE(value))
+        return decoded(value) if collection is None else collection
+
     def count_among(self, owned):
         """Return how many records the slots hold that have a 1 there."""
         cdef bytes flags = bytes(owned)

@@ -1,0 +1,65 @@
+# Very large collections decoded straight into the core's classes.
+#
+# A replica is blocked while it decodes a value. By way of Python objects that takes about a second per million elements, which is
+# long enough for its peers to suspect it.
+
+
+cdef inline bint unpack_binary(const uint8_t** cursor, const uint8_t* end, Argument* string) noexcept nogil:
+    """Read one MessagePack binary; return False if the input has none there, or is cut short."""
+    cdef const uint8_t* ptr = cursor[0]
+    cdef size_t left = end - ptr, head
+    if left >= 2 and ptr[0] == TEXT_8:
+        head, string.size = 2, ptr[1]
+    elif left >= 3 and ptr[0] == TEXT_16:
+        head, string.size = 3, ptr[1] << 8 | ptr[2]
+    elif left >= 5 and ptr[0] == TEXT_32:
+        head, string.size = 5, hc_u32(ptr + 1)
+    else:
+        return False
+    if <size_t>string.size > left - head:
+        return False
+    string.at = <const char*>ptr + head
+    cursor[0] = ptr + head + string.size
+    return True
+
+
+cdef inline bint unpack_score(const uint8_t** cursor, const uint8_t* end, double* score) noexcept nogil:
+    """Read one MessagePack float; return False if the input has none there, or it is NaN."""
+    cdef uint64_t bits
+    if end - cursor[0] < SCORE_BYTES or cursor[0][0] != FLOAT_64:
+        return False
+    bits = hc_u64(cursor[0] + 1)
+    memcpy(score, &bits, 8)
+    cursor[0] += SCORE_BYTES
+    return score[0] == score[0]
+
+
+cdef object decode_large(const uint8_t* data, size_t size):
+    """Return an encoded set, hash or sorted set whose array has more than 65,535 items.
+
+    Returns None for any other input, damaged input included: `hypercache.values.decoded` decodes it or raises the error.
+    """
+    cdef const uint8_t* end = data + size
+    cdef Argument member, value
+    cdef double score
+    cdef uint32_t count, _
+    cdef int code
+    if size < 6 or data[1] != ARRAY_32:
+        return None
+    code, count = data[0], hc_u32(data + 2)
+    if count <= 0xFFFF or not SET_CODE <= code <= HASH_CODE or (code != SET_CODE and count & 1):
+        return None
+    data += 6
+    collection = _LONG_CLASSES[code]()
+    for _ in range(count if code == SET_CODE else count // 2):
+        if not unpack_binary(&data, end, &member):
+            return None
+        if code == SET_CODE:
+            if not put_in_set(<LongSet>collection, &member):
+                return None
+        elif code == HASH_CODE:
+            if not unpack_binary(&data, end, &value) or not put_under(&(<LongHash>collection).rows, &member, &value):
+                return None
+        elif not unpack_score(&data, end, &score) or not put_score(<LongSortedSet>collection, &member, score):
+            return None
+    return collection if data == end else None
