@@ -26,6 +26,7 @@ JOBS: Final = [b"job%d" % number for number in range(100)]
 STORES: Final = ("", "quorum", "raft")
 FROZEN_SECONDS: Final = 10.0
 RELAYED_SECONDS: Final = 5.0
+BUSY_SECONDS: Final = 5.0
 
 
 @contextlib.asynccontextmanager
@@ -134,5 +135,50 @@ def test_every_node_serves_every_slot_of_every_level_over_one_dead_link(tmp_path
             cluster.wires.heal()
             await eventually(is_direct, SOON_SECONDS, "a direct link")
             await increment_everywhere(6)
+
+    asyncio.run(run())
+
+
+async def increment_until(done: asyncio.Future[Any], node: ChaosNode, key: str, store: str) -> None:
+    """Increment a key at its primary until something is done, and once more; every reply must be the next number."""
+    connection = Connection(node.resp_at, store)
+    await connection.open(SOON_SECONDS)
+    with contextlib.closing(connection):
+        for expected in count(1):
+            is_last = done.done()
+            assert await connection.ask("INCR", key, seconds=SOON_SECONDS) == expected
+            if is_last:
+                return
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("slow", ["SUNIONSTORE", "blocked leader"])
+def test_a_slow_command_at_the_leader_leaves_the_slots_of_other_nodes_served(tmp_path: Path, slow: str) -> None:
+    async def run() -> None:
+        async with three_nodes(tmp_path) as cluster:
+            busy, *others = await by_role(cluster)
+            key = await key_of(busy)
+
+            async def union() -> None:
+                for name in "ab":
+                    for first in range(0, 500_000, 10_000):
+                        await ask(busy, "SADD", key + name, *(f"{name}{number}" for number in range(first, first + 10_000)))
+                assert await ask(busy, "SUNIONSTORE", key, key + "a", key + "b") == 1_000_000
+                await eventually(is_replicated, SOON_SECONDS, "the copies of the union")
+
+            async def is_replicated() -> bool:
+                return bool(await ask(busy, "WAIT", 2, 1000) == 2)
+
+            async def block() -> None:
+                # To its peers this is a command that never yields, such as a Lua pattern match, but of a known length.
+                busy.pause()
+                await asyncio.sleep(BUSY_SECONDS)
+                busy.go_on()
+                await cluster.settled()
+
+            keys = [await key_of(node) for node in others]
+            done = asyncio.ensure_future(union() if slow == "SUNIONSTORE" else block())
+            loads = [increment_until(done, node, own, store) for node, own in zip(others, keys, strict=True) for store in STORES]
+            await asyncio.gather(done, *loads)
 
     asyncio.run(run())

@@ -126,6 +126,16 @@ def test_a_stalled_node_without_a_leader_follows_on_partition(on_partition: str,
     assert (cluster.reply(write) == b"OK") is serves
 
 
+def test_a_frozen_node_forwards_nothing_into_links_that_its_peers_have_closed() -> None:
+    cluster = Cluster(3)
+    key = cluster.key_of(1)
+    cluster.world.hosts[3].sleep()
+    write = cluster.send(3, b"INCR", key)
+    cluster.run(10.0)
+    cluster.world.hosts[3].wake()
+    assert cluster.reply(write) == 1
+
+
 def test_a_single_node_serves_at_once_after_a_stall() -> None:
     cluster = Cluster(1)
     cluster.world.hosts[1].sleep()

@@ -44,6 +44,8 @@ class Progress(msgspec.Struct, frozen=True):
 class Seat:
     """A start of a node in the group: stands for its `Consensus`, the core in that, and the core's log."""
 
+    stopped = disk_full = False
+
     def __init__(self, log: AgreedLog, node_id: int) -> None:
         self.node_id = node_id
         self.applied = 0  # the last entry that this start has applied

@@ -17,6 +17,7 @@ from hypercache.testing.cluster.agreed import AgreedLog
 from hypercache.testing.cluster.host import Host
 from hypercache.testing.cluster.wires import Wires
 from hypercache.testing.sim.clock import HeapClock
+from hypercache.wire import Capability
 
 _GOODBYE_SECONDS: Final = 2.0
 
@@ -43,7 +44,7 @@ class World:
         self._table_of: object = None
         self._founders = len(self.hosts)
         self.log.found(
-            [_founder(host, vnodes) for host, vnodes in zip(self.hosts.values(), weights, strict=True)],
+            [_founder(host, vnodes, self.settings) for host, vnodes in zip(self.hosts.values(), weights, strict=True)],
             self.settings.replication.replicas,
         )
 
@@ -103,7 +104,8 @@ class World:
         return hosts[one].is_running and hosts[other].is_running and not wires.is_cut(one, other) and not wires.is_cut(other, one)
 
 
-def _founder(host: Host, vnodes: int) -> AddMember:
+def _founder(host: Host, vnodes: int, settings: Settings) -> AddMember:
+    capabilities = int(CAPABILITIES) | (int(Capability.RELAY) if settings.cluster.relay else 0)
     return AddMember(
-        host.number, host.address, NodeKind.CACHE, int(CAPABILITIES), f"n{host.number}", host.address, boot=1, vnodes=vnodes
+        host.number, host.address, NodeKind.CACHE, capabilities, f"n{host.number}", host.address, boot=1, vnodes=vnodes
     )
