@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList
 
+from hypercache.backoff import Backoff
 from hypercache.client.command_info import CommandTable, as_bytes
 from hypercache.client.connection import Argument, Connection, Request, pack
 from hypercache.client.topology import parse_redirect
@@ -27,6 +28,8 @@ _SILENT_TICKS: Final = 5
 _IMMEDIATE_REDIRECTS: Final = 4
 RETRYABLE_ERRORS: Final = ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN")
 """Errors that mean the command did not run and may succeed shortly."""
+
+RETRY_BACKOFF: Final = Backoff(CLIENT_RETRY_FIRST_SECONDS, CLIENT_RETRY_MAX_SECONDS)
 
 
 class RoutedRequest(Request):
@@ -175,7 +178,7 @@ class Dispatcher:
         delay = 0.0
         if kind in RETRYABLE_ERRORS or request.attempts > _IMMEDIATE_REDIRECTS:
             self._cluster.refresh()
-            delay = min(CLIENT_RETRY_MAX_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2 ** min(request.attempts, 10))
+            delay = RETRY_BACKOFF.delay(request.attempts)
         if kind in RETRYABLE_ERRORS:
             self.retry_later(request, delay)
             return True

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred
 
+from hypercache.backoff import Backoff
 from hypercache.limits import RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 
 if TYPE_CHECKING:
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from hypercache.client.connection import Connection
     from hypercache.client.servers import Address
     from hypercache.errors import LinkLostError
+
+_BACKOFF: Final = Backoff(RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS)
 
 
 class Link:
@@ -109,5 +112,5 @@ class Link:
 
     def _back_off(self) -> None:
         """Set the time of the next attempt, with jitter."""
-        delay = min(RECONNECT_MAX_SECONDS, RECONNECT_FIRST_SECONDS * 2 ** min(self._failures - 1, 10)) if self._failures else 0.0
-        self._retry_at = self._clock.seconds() + delay * self._rng.uniform(0.5, 1.0)
+        delay = _BACKOFF.jittered(self._failures - 1, self._rng) if self._failures else 0.0
+        self._retry_at = self._clock.seconds() + delay

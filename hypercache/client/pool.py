@@ -6,12 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
-from hypercache.client.dispatcher import RETRYABLE_ERRORS, RoutedRequest
+from hypercache.client.dispatcher import RETRY_BACKOFF, RETRYABLE_ERRORS, RoutedRequest
 from hypercache.client.topology import parse_redirect
 from hypercache.errors import BusyError, CommandError, DeadlineError, LinkLostError, UnreachableError
 from hypercache.limits import (
-    CLIENT_RETRY_FIRST_SECONDS,
-    CLIENT_RETRY_MAX_SECONDS,
     CLIENT_SINGLE_IDLE_COUNT,
     CLIENT_SINGLE_MAX_COUNT,
 )
@@ -68,7 +66,7 @@ class ConnectionPool:
         ``slot`` is -1 for no keys. The command may block for ``seconds``: 0 for no limit, None if it does not block. ``repeats``
         allows a retry even though the command may have run.
         """
-        delay, since = CLIENT_RETRY_FIRST_SECONDS, None
+        retries, since = 0, None
         while True:
             began = self._clock.seconds()
             last_error: Exception
@@ -97,11 +95,12 @@ class ConnectionPool:
             now = self._clock.seconds()
             # An attempt that blocked for longer than the timeout restarts the retry budget.
             since = now if since is None or now - began > self._timeout else since
+            delay = RETRY_BACKOFF.delay(retries)
             if now - since + delay > self._timeout:
                 raise last_error
             self._cluster.refresh()
             await deferLater(self._clock, delay)
-            delay = min(CLIENT_RETRY_MAX_SECONDS, 2 * delay)
+            retries += 1
 
     def with_timeout(self, request: Deferred[Any], wait: float = 0.0) -> Deferred[Any]:
         """Add the request timeout to a Deferred, extended by the ``wait`` seconds for which the command may block."""

@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache.backoff import Backoff
 from hypercache.errors import PassingError
 from hypercache.limits import CONNECT_TIMEOUT_SECONDS, JOIN_TIMEOUT_SECONDS, RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 from hypercache.net.addresses import parse_address
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
 
 _log = Logger()
-_DOUBLINGS_MAX: Final = 30
 _REASONS_COUNT: Final = 8
 
 
@@ -63,8 +63,7 @@ class Dialer:
         self._factory = factory
         self.reactor = reactor
         self._rng = rng
-        self._first_seconds = first_seconds
-        self._max_seconds = max_seconds
+        self._backoff = Backoff(first_seconds, max_seconds)
         self._connect_timeout = connect_timeout
         self._endpoint_for = endpoint_for or self._tcp
         self._secure = secure
@@ -77,8 +76,7 @@ class Dialer:
 
     def wait_seconds(self, failures: int) -> float:
         """Return how long to wait after so many failures in a row."""
-        wait: float = min(self._max_seconds, self._first_seconds * 2 ** min(failures, _DOUBLINGS_MAX))
-        return wait * self._rng.uniform(0.5, 1.0)
+        return self._backoff.jittered(failures, self._rng)
 
     async def open(self, address: str, meant_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
         """Open a link; return it once it is connected.

@@ -57,6 +57,7 @@ MOVED: Final = {
     "net.kept_commands": "net.peers.value_references",
     "net.latency": "net.histogram",
     "net.layering": "net.layers.pipeline",
+    "net.layers.bucket": "token_bucket",
     "net.lean": "net.reactor.epoll",
     "net.lifecycle": "net.peers.lifecycle",
     "net.link": "net.peers.protocol",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS, FORWARD_TIMEOUT_SECONDS
-from hypercache.routing.forwarding import Forwarding, Piece, refuse
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+from hypercache.routing.forwarding import Forwarding, Piece, next_attempt, refuse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -66,11 +66,8 @@ class AnyNode:
         return next((node for node in nodes if self._link_to(node) is not None), 0)
 
     def _again(self, session: Session, pieces: list[Piece]) -> None:
-        attempts = 1 + max(piece.attempts for piece in pieces)
-        for piece in pieces:
-            piece.attempts = attempts
-        wait = min(FORWARD_RETRY_FIRST_SECONDS * (1 << min(attempts - 1, 10)), FORWARD_RETRY_MAX_SECONDS)
-        if self._clock.seconds() + wait > max(piece.sink.deadline for piece in pieces):
+        wait = next_attempt(pieces, self._clock.seconds())
+        if wait is None:
             refuse(pieces, _NOBODY)
             return
         self._clock.callLater(wait, self._resend, session, pieces, self._node)

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from hypercache.backoff import Backoff
 from hypercache.limits import (
     BREAKER_BACKOFF_MAX_SECONDS,
     BREAKER_BACKOFF_SECONDS,
@@ -21,7 +22,7 @@ class _Trouble(msgspec.Struct):
 
     since: float  # when what failed first was begun, by the reactor's clock
     failures: int  # how often it failed in a row
-    backoff: float  # for how long it is left alone the next time, in seconds
+    retries: int = 0  # failed trial requests since the breaker opened
     until: float = 0.0  # it is left alone until then; 0 for not
     tried: float = 0.0  # when the request was sent that tries it; 0 for none
 
@@ -45,8 +46,7 @@ class Breakers:
     ) -> None:
         self._seconds: Callable[[], float] = clock.seconds
         self._failures = failures  # how many in a row; 0 leaves nobody alone
-        self._backoff = backoff  # for how long a node is left alone first, in seconds
-        self._backoff_max = max(backoff, backoff_max)  # for how long at most, in seconds
+        self._backoff = Backoff(backoff, max(backoff, backoff_max))
         self._patience = patience  # how long the outcome of a request is waited for, in seconds
         self.troubles: dict[int, _Trouble] = {}  # the nodes that have failed since they last answered
         # `opened`: how often a node was left alone.
@@ -78,18 +78,18 @@ class Breakers:
             return
         trouble = self.troubles.get(node)
         if trouble is None:
-            trouble = self.troubles[node] = _Trouble(began, 0, self._backoff)
+            trouble = self.troubles[node] = _Trouble(began, 0)
         trouble.since = min(trouble.since, began)
         trouble.failures += 1
         now = self._seconds()
         if trouble.until:
             if trouble.tried and began >= trouble.tried:
                 trouble.tried = 0.0
-                trouble.backoff = min(2 * trouble.backoff, self._backoff_max)
-                trouble.until = now + trouble.backoff
+                trouble.retries += 1
+                trouble.until = now + self._backoff.delay(trouble.retries)
         elif trouble.failures >= self._failures and now - trouble.since >= BREAKER_GRACE_SECONDS:
             self.opened += 1
-            trouble.until = now + trouble.backoff
+            trouble.until = now + self._backoff.delay(trouble.retries)
 
     def succeeded(self, node: int) -> None:
         """Take note that a node answered, or that there is a new link to it."""

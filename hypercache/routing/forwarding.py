@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import msgspec
 from twisted.logger import Logger
 
+from hypercache.backoff import Backoff
 from hypercache.errors import (
     BusyError,
     LinkLostError,
@@ -20,6 +21,8 @@ from hypercache.limits import (
     FORWARD_BATCH_BYTES,
     FORWARD_LONG_MAX_BYTES,
     FORWARD_MAX_BYTES,
+    FORWARD_RETRY_FIRST_SECONDS,
+    FORWARD_RETRY_MAX_SECONDS,
     FORWARD_TIMEOUT_SECONDS,
     FORWARD_WAITS_MAX_COUNT,
     FORWARDS_MAX_COUNT,
@@ -51,6 +54,7 @@ _log = Logger()
 
 MOVED: Final = b"-MOVED "
 _NOT_YET: Final = error(NOT_YET)
+_BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS)
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 """Errors in whose place no command was run; not authorized is who is no member yet, or no more."""
 
@@ -340,6 +344,15 @@ def _begun_replies(data: bytes, count: int) -> list[bytes]:
 
 def _may_repeat(piece: Piece) -> bool:
     return not piece.entry.flags.isdisjoint(("readonly", "idempotent"))
+
+
+def next_attempt(pieces: list[Piece], now: float) -> float | None:
+    """Count another attempt for the pieces. Return the seconds to wait before it, or None if all their deadlines pass first."""
+    attempts = max(piece.attempts for piece in pieces)
+    for piece in pieces:
+        piece.attempts = attempts + 1
+    wait = _BACKOFF.delay(attempts)
+    return wait if now + wait <= max(piece.sink.deadline for piece in pieces) else None
 
 
 def refuse(pieces: Iterable[Piece], line: str) -> None:

@@ -8,8 +8,6 @@ from weakref import WeakKeyDictionary
 
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import (
-    FORWARD_RETRY_FIRST_SECONDS,
-    FORWARD_RETRY_MAX_SECONDS,
     FORWARD_TIMEOUT_SECONDS,
     FORWARD_WAIT_SHARE,
     REDIRECT_DELAY_SECONDS,
@@ -23,7 +21,7 @@ from hypercache.resp.table import Part
 from hypercache.ring import NOBODY
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
-from hypercache.routing.forwarding import MOVED, Forwarding, Piece, refuse
+from hypercache.routing.forwarding import MOVED, Forwarding, Piece, next_attempt, refuse
 from hypercache.routing.scatter_gather import Everywhere
 from hypercache.slots import SLOTS, slot_of
 
@@ -485,12 +483,8 @@ class Router:
 
     def _put_off(self, session: Session, pieces: list[Piece]) -> Any:
         """Try pieces again a little later, while there is time; return the call that does it, None where there is none."""
-        attempts = 1 + max(piece.attempts for piece in pieces)
-        for piece in pieces:
-            piece.attempts = attempts
-        wait = min(FORWARD_RETRY_FIRST_SECONDS * (1 << min(attempts - 1, 10)), FORWARD_RETRY_MAX_SECONDS)
-        deadline = max(piece.sink.deadline for piece in pieces)
-        if self._clock.seconds() + wait > deadline:
+        wait = next_attempt(pieces, self._clock.seconds())
+        if wait is None:
             refuse(pieces, _UNREACHED)
             return None
         return self._clock.callLater(wait, self._dispatch, session, pieces)

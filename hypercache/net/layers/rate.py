@@ -24,9 +24,9 @@ from zope.interface import implementer
 from hypercache.errors import ConfigurationError, WireError
 from hypercache.interfaces import IFrameLayerFactory
 from hypercache.limits import RATE_BURST_COUNT
-from hypercache.net.layers.bucket import NANOSECONDS, TokenBucket
 from hypercache.net.layers.costs import cost_table
 from hypercache.net.layers.stack import FrameLayer, RefusedFrame
+from hypercache.token_bucket import NANOSECONDS, TokenBucket
 from hypercache.wire.codes import ErrorCode
 from hypercache.wire.extension import REPLY
 from hypercache.wire.messages import SCHEMA

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hypercache.backoff import Backoff
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
 from hypercache.limits import (
     REQUEST_ATTEMPTS_COUNT,
@@ -36,7 +37,6 @@ RETRYABLE_CODES: Final = frozenset(
 )
 """Errors of a peer that another attempt may not meet (wire-protocol.md, section 2)."""
 
-_DOUBLINGS_MAX: Final = 30
 
 _log = Logger()
 
@@ -72,8 +72,7 @@ class Retrying:
         self._rng = rng
         self._attempts = attempts
         self._timeout = timeout
-        self._first_seconds = first_seconds
-        self._max_seconds = max_seconds
+        self._backoff = Backoff(first_seconds, max_seconds)
 
     async def request(
         self,
@@ -133,8 +132,7 @@ class Retrying:
 
     def _wait_seconds(self, failures: int, error: RequestError) -> float:
         """Return how long to wait after so many failures, of which the last is given."""
-        longest = min(self._max_seconds, self._first_seconds * 2 ** min(failures - 1, _DOUBLINGS_MAX))
-        wait: float = longest * self._rng.uniform(0.5, 1.0)
+        wait = self._backoff.jittered(failures - 1, self._rng)
         if isinstance(error, RefusedError) and error.retry_after is not None:
             wait = max(wait, error.retry_after)
         return wait

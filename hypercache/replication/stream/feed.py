@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.backoff import Backoff
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.message_builder import (
     AMEND,
@@ -64,6 +65,8 @@ _RECORDS: Final = int(Operation.RECORDS)
 
 Run = Sequence[tuple[bytes, Change]] | Alike
 """Keys that one message tells of."""
+
+_BACKOFF_MS: Final = Backoff(REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS)
 
 
 class Sent(msgspec.Struct, frozen=True, gc=False):
@@ -140,7 +143,7 @@ class Feed:
         self._put_off: dict[tuple[str, bytes], Change] = {}
         self._floors_put_off: dict[str, None] = {}
         self._retry_at_ms = 0
-        self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
+        self._retries = 0
 
     @property
     def is_in_sync(self) -> bool:
@@ -160,7 +163,7 @@ class Feed:
     @property
     def backs_off(self) -> bool:
         """Whether the peer has put something off since all was last answered."""
-        return self._retry_delay_ms != REPLICATION_RETRY_FIRST_MS
+        return self._retries > 0
 
     @property
     def has_untold(self) -> bool:
@@ -286,7 +289,7 @@ class Feed:
         """
         if restarted:
             self._floors_told.clear()
-        self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
+        self._retries = 0
         self._release()
 
     # Sending
@@ -406,7 +409,7 @@ class Feed:
         sent = self.window.pop(number)
         self.unanswered_bytes -= sent.size
         if not (self.window or self._put_off):
-            self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
+            self._retries = 0
         if sent.owed is not None:
             sent.owed.answered(taken=True)
         elif sent.operation == _APPLY:
@@ -447,7 +450,7 @@ class Feed:
         """Send what the peer put off with what is sent next."""
         if self.retry_at_ms:
             self._retry_at_ms = now_ms
-            self._retry_delay_ms = REPLICATION_RETRY_FIRST_MS
+            self._retries = 0
 
     # What waits
 
@@ -472,8 +475,8 @@ class Feed:
 
     def _put_off_sent(self, sent: Sent, now_ms: int) -> None:
         if not self.retry_at_ms:
-            self._retry_at_ms = now_ms + self._retry_delay_ms
-            self._retry_delay_ms = min(2 * self._retry_delay_ms, REPLICATION_RETRY_MAX_MS)
+            self._retry_at_ms = now_ms + int(_BACKOFF_MS.delay(self._retries))
+            self._retries += 1
         if sent.operation == _APPLY:
             self._floors_put_off[sent.store] = None
             return

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.backoff import Backoff
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
 from hypercache.limits import (
     ANTI_ENTROPY_DIFFERING_MAX_COUNT,
@@ -80,8 +81,9 @@ class SyncJob:
         # How many records went to and fro; whether the next step waits for its turn.
         self._moved = 0
         self._queued = False
-        self._delay_first = HANDOVER_RETRY_SECONDS if urgent else ANTI_ENTROPY_RETRY_FIRST_SECONDS
-        self._delay = self._delay_first
+        first_delay = HANDOVER_RETRY_SECONDS if urgent else ANTI_ENTROPY_RETRY_FIRST_SECONDS
+        self._backoff = Backoff(first_delay, ANTI_ENTROPY_RETRY_MAX_SECONDS)
+        self._retries = 0
         self._timer: Any = None
 
     def compare(self, stores: Iterable[str], slots: Iterable[int]) -> None:
@@ -120,8 +122,8 @@ class SyncJob:
         elif self._asking or self._pulls.under_way:
             return
         elif self._again or self._again_chunks:
-            self._call_later(self._delay, self._retry)
-            self._delay = min(2 * self._delay, ANTI_ENTROPY_RETRY_MAX_SECONDS)
+            self._call_later(self._backoff.delay(self._retries), self._retry)
+            self._retries += 1
         else:
             self._finish(in_sync=True)
 
@@ -277,7 +279,7 @@ class SyncJob:
         self._pulls.end()
         if in_sync:
             self.pulled += len(slots)
-            self._delay = self._delay_first
+            self._retries = 0
             self._measure()
         else:
             self._again.append((name, slots))

@@ -1,42 +1,40 @@
-"""How fast anti-entropy may go: so many bytes a second, whatever they come in."""
+"""Bandwidth limit for background transfers."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from hypercache.token_bucket import NANOSECONDS, TokenBucket
+
 _BURST_SECONDS: Final = 0.25
+_TIMER_MARGIN_SECONDS: Final = 0.001
 
 
 class Pace:
-    """A budget of bytes that grows with time.
+    """Limits a transfer to ``rate`` bytes per second; 0 means no limit.
 
-    What goes is known only when it has gone, so the budget may fall below nothing; nothing new begins until it is above again.
-
-    Args:
-        rate: bytes a second; 0 for no limit.
-        now: seconds, by the clock that all other times are of.
+    The size of a step is known only afterwards, so the budget may go into debt. No new step starts until the debt is paid.
 
     Attributes:
-        spent_bytes: how much has gone in all.
+        spent_bytes: the total transferred.
     """
 
-    __slots__ = ("_burst", "_last", "_left", "_rate", "spent_bytes")
+    __slots__ = ("_bucket", "spent_bytes")
 
     def __init__(self, rate: int, now: float) -> None:
         self.spent_bytes = 0
-        self._rate = rate
-        self._burst = self._left = rate * _BURST_SECONDS
-        self._last = now
+        self._bucket = TokenBucket(rate, max(1, int(rate * _BURST_SECONDS)), now) if rate else None
 
     def spend(self, size: int) -> None:
-        """Note that so many bytes have gone."""
+        """Record that ``size`` bytes were transferred."""
         self.spent_bytes += size
-        self._left -= size
+        if self._bucket is not None:
+            self._bucket.spend(size)
 
     def wait(self, now: float) -> float:
-        """Return for how many seconds nothing new may begin; 0 where it may."""
-        if not self._rate:
+        """Return the seconds until the next step may start; 0 if it may start now."""
+        if self._bucket is None:
             return 0.0
-        self._left = min(self._burst, self._left + max(0.0, now - self._last) * self._rate)
-        self._last = now
-        return 0.0 if self._left > 0 else -self._left / self._rate + 0.001
+        self._bucket.refill(now)
+        nanoseconds = self._bucket.wait(1)
+        return nanoseconds / NANOSECONDS + _TIMER_MARGIN_SECONDS if nanoseconds else 0.0

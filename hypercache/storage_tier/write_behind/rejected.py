@@ -7,10 +7,13 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
+from hypercache.backoff import Backoff
 from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS, STORAGE_RETRY_SECONDS
 
 NO_STAMP: Final = 1 << 128
 """Later than any real stamp."""
+
+_BACKOFF: Final = Backoff(STORAGE_RETRY_SECONDS, STORAGE_REFUSED_SECONDS)
 
 
 class SetAside:
@@ -25,7 +28,7 @@ class SetAside:
         self._clock = clock
         self._stamps: dict[int, int] = {}
         self._timer: Any = None
-        self._pause_seconds = STORAGE_RETRY_SECONDS
+        self._retries = 0
         self._refused_at = self._brought_at = -math.inf
 
     def __len__(self) -> int:
@@ -38,7 +41,7 @@ class SetAside:
         """Add a rejected change."""
         now = self._clock.seconds()
         if not self._stamps and now - self._brought_at > STORAGE_REFUSED_SECONDS:
-            self._pause_seconds = STORAGE_RETRY_SECONDS
+            self._retries = 0
         self._stamps[number], self._refused_at = stamp, now
         self._set_timer()
 
@@ -57,13 +60,13 @@ class SetAside:
 
     def _set_timer(self) -> None:
         if self._stamps and (self._timer is None or not self._timer.active()):
-            self._timer = self._clock.callLater(self._pause_seconds, self._again)
+            self._timer = self._clock.callLater(_BACKOFF.delay(self._retries), self._again)
 
     def _again(self) -> None:
         if not self._stamps:
             return
         refusing = self._refused_at >= self._brought_at
-        self._pause_seconds = min(2 * self._pause_seconds, STORAGE_REFUSED_SECONDS) if refusing else STORAGE_RETRY_SECONDS
+        self._retries = self._retries + 1 if refusing else 0
         self._brought_at = self._clock.seconds()
         self._bring_again(list(islice(self._stamps, STORAGE_REFUSED_COUNT)))
         self._set_timer()

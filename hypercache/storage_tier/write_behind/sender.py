@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
+from hypercache.backoff import Backoff
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import ttl_of
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 _log = Logger()
 _DELETE: Final = int(Operation.DELETE)
 _APPLY: Final = int(Operation.APPLY)
+
+_BACKOFF: Final = Backoff(REPLICATION_RETRY_FIRST_MS / 1000, REPLICATION_RETRY_MAX_MS / 1000)
 
 
 class Sender:
@@ -146,9 +149,8 @@ class Sender:
             return
         self._refusal = reason
         self._outage.failed(reason)
-        delay_ms = min(REPLICATION_RETRY_FIRST_MS << min(self.failures, 10), REPLICATION_RETRY_MAX_MS)
+        self._again = self._clock.callLater(_BACKOFF.delay(self.failures), self.go)
         self.failures += 1
-        self._again = self._clock.callLater(delay_ms / 1000, self.go)
 
 
 def _reason(answer: Message | RequestError) -> str:

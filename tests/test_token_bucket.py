@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.net.layers.bucket import NANOSECONDS, TokenBucket
+from hypercache.token_bucket import NANOSECONDS, TokenBucket
 
 rates = st.sampled_from([0.1, 0.3, 1.0, 2.5, 7.0, 333.0, 1000.0, 12345.678, 1e6, 1e-3])
 

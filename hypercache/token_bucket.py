@@ -41,6 +41,10 @@ class TokenBucket:
         self._level -= parts
         return True
 
+    def spend(self, tokens: int) -> None:
+        """Remove tokens even if there are too few. The debt is paid by later refills."""
+        self._level -= tokens * self._unit
+
     def wait(self, tokens: int) -> int:
         """Return how many nanoseconds it takes from the last refill until there are so many tokens; 0 where there are."""
         return max(0, -((self._level - tokens * self._unit) // self._rate))
