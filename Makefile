@@ -78,8 +78,10 @@ fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Writes what docs/ tells of commands, settings, messages and metrics.
-pages: $(VENV)/.installed-dev build
+# Regenerates the opcodes of the core, and the reference tables of commands, settings, messages and metrics.
+pages: $(VENV)/.installed-dev
+	$(BIN)/python tools/opcodes.py
+	@$(MAKE) --no-print-directory build
 	$(BIN)/python tools/commands_page.py
 	$(BIN)/python tools/settings_page.py
 	$(BIN)/python tools/marked_tables.py

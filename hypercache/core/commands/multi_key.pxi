@@ -37,9 +37,9 @@ cdef int put_back(Engine engine, Found* found, Making* made, int code) except -1
 
 cdef inline int number_at(int op) noexcept nogil:
     """Return where a command says how many keys follow; 0 where it does not."""
-    if ZUNION <= op <= ZINTERCARD or op in (ZMPOP, SINTERCARD, LMPOP):
+    if key_layout(op) == KEYS_NUMKEYS:
         return 1
-    return 2 if ZUNIONSTORE <= op <= ZDIFFSTORE or op in (BZMPOP, BLMPOP) else 0
+    return 2 if key_layout(op) in (KEYS_DESTINATION_NUMKEYS, KEYS_TIMEOUT_NUMKEYS) else 0
 
 
 cdef bint share_own_slot(Engine engine, Request* request, Argument* a) noexcept:
@@ -57,7 +57,7 @@ cdef bint share_own_slot(Engine engine, Request* request, Argument* a) noexcept:
     if at < 1 or step < 1 or last >= request.count or last < at:
         return False
     slot = slot_of(a[at].at, a[at].size)
-    if (engine.owns != NULL and not engine.owns[slot]) or (ZUNIONSTORE <= op <= ZDIFFSTORE and slot_of(a[1].at, a[1].size) != slot):
+    if (engine.owns != NULL and not engine.owns[slot]) or (key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].at, a[1].size) != slot):
         return False
     while at <= last:
         if slot_of(a[at].at, a[at].size) != slot:
@@ -73,11 +73,11 @@ cdef bint run_on_several(Engine engine, Request* request, Argument* a, Output* o
     cdef bint done
     if not engine.core.least[op] <= request.count <= engine.core.most[op] or (engine.core.grows[op] and not engine.has_room()):
         return False
-    if op <= SMOVE:
+    if family_of(op) == FAMILY_SET_ALGEBRA:
         done = run_on_sets(engine, request, a, out)
-    elif op <= BRPOP:
+    elif family_of(op) == FAMILY_LIST_MOVE:
         done = run_on_lists(engine, request, a, out)
-    elif op <= LCS:
+    elif family_of(op) == FAMILY_BITMAP:
         done = run_on_bits(engine, request, a, out)
     else:
         done = run_on_keys(engine, request, a, out)

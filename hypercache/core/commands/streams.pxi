@@ -14,7 +14,7 @@ cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Rec
         return not engine.table.copies and append_entry(engine, request, a, record, value, out)
     if request.op in (XDEL, XACK, XTRIM):
         return not engine.table.copies and shorten(engine, request, a, record, value, out)
-    if XPENDING <= request.op <= XAUTOCLAIM:
+    if request.op in (XPENDING, XCLAIM, XAUTOCLAIM):
         return not engine.table.copies and run_on_group(engine, request, a, record, value, out)
     if request.op == XLEN:
         if request.count != 2:

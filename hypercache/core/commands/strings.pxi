@@ -209,7 +209,7 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
 cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out) except -1:
     """Run a command on several keys."""
     cdef Table table = engine.table
-    cdef int op = request.op, count = request.count, first = 1, some = 0, at, step = 2 if MSET <= op <= MSETNX else 1
+    cdef int op = request.op, count = request.count, first = 1, some = 0, at, step = 2 if key_layout(op) == KEYS_PAIRS else 1
     cdef int64_t number = 0
     cdef Request keys[KEYS_COUNT]
     cdef Argument* key

@@ -15,9 +15,9 @@ cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Outpu
     cdef int op = request.op
     if engine.core.grows[op] and not engine.has_room():
         return False
-    if op >= GEOSEARCH:
+    if family_of(op) == FAMILY_GEO_SEARCH:
         return search_places(engine, request, a, out)
-    if op >= ZMPOP:
+    if family_of(op) == FAMILY_ZSET_POP:
         return pop_scored(engine, request, a, out)
     if op == ZRANGESTORE:
         return store_range(engine, request, a, out)
@@ -58,7 +58,7 @@ cdef inline void use_source(Engine engine, Source* source) noexcept:
 cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* out) except -1:
     """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD, or one that stores."""
     cdef int op = request.op, count = request.count, at, size = 0, place
-    cdef bint stores = ZUNIONSTORE <= op <= ZDIFFSTORE, with_scores = False
+    cdef bint stores = key_layout(op) == KEYS_DESTINATION_NUMKEYS, with_scores = False
     cdef int first = 2 if stores else 1
     cdef int64_t number = 0, most = 0
     cdef Source[SCORED_MAX_COUNT] sources

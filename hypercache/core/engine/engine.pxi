@@ -605,15 +605,15 @@ cdef class Engine:
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True
         arguments = &self.reader.arguments[request.first]
-        if not (self.core.has_slot[request.op] or MGET <= request.op <= TOUCH):
-            if not XREAD <= request.op <= XREADGROUP:
+        if not (self.core.has_slot[request.op] or family_of(request.op) == FAMILY_MULTI_KEY):
+            if key_layout(request.op) != KEYS_STREAMS:
                 return request.op == self.core.publish_op or share_own_slot(self, request, arguments)
             if not names_one_stream(request, arguments):
                 return False
         if self.owns != NULL and not self.owns[request.slot]:
             return False
-        if MGET <= request.op <= TOUCH:
-            at = 3 if MSET <= request.op <= MSETNX else 2
+        if family_of(request.op) == FAMILY_MULTI_KEY:
+            at = 3 if key_layout(request.op) == KEYS_PAIRS else 2
             while at < request.count:
                 slot = slot_of(arguments[at].at, arguments[at].size)
                 # In a Redis Cluster the keys of a command share a slot; those of MSETNX do in any.
@@ -621,7 +621,7 @@ cdef class Engine:
                     return False
                 if self.owns != NULL and not self.owns[slot]:
                     return False
-                at += 2 if MSET <= request.op <= MSETNX else 1
+                at += 2 if key_layout(request.op) == KEYS_PAIRS else 1
         return True
 
     cdef inline bint has_right(self, Request* request) noexcept:
@@ -630,9 +630,9 @@ cdef class Engine:
         cdef int at = 1, last = 1, step = 1
         if self.allows[request.op] != IF_PREFIXED:
             return self.allows[request.op]
-        if MGET <= request.op <= TOUCH:
+        if family_of(request.op) == FAMILY_MULTI_KEY:
             last = request.count - 1
-            step = 2 if MSET <= request.op <= MSETNX else 1
+            step = 2 if key_layout(request.op) == KEYS_PAIRS else 1
         while at <= last and at < request.count and self.is_prefixed(&a[at]):
             at += step
         return at > last
@@ -733,23 +733,24 @@ cdef class Engine:
             if op == self.core.publish_op:
                 return publish(self, CHANNEL_KIND, request, a, out)
             return self.core.part[op] and run_part(self, self.core.part[op], request, a, out)
-        if count < 2 and op < DBSIZE:
+        if count < 2 and key_layout(op) != KEYS_NONE:
             return False
-        if op in (MGET, MSET, MSETNX, DEL, UNLINK, EXISTS, TOUCH):
+        cdef int family = family_of(op)
+        if family == FAMILY_MULTI_KEY:
             return run_on_many(self, request, a, out)
-        if op in (SETEX, PSETEX, SETNX, GETSET, INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT, APPEND):
+        if family == FAMILY_STRING_WRITE:
             return self.has_room() and change_string(self, request, a, out)
-        if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT, PERSIST, GETDEL, GETEX):
+        if family == FAMILY_EXPIRY:
             return end_key(self, request, a, out)
-        if op >= SINTER:
+        if family in (FAMILY_SET_ALGEBRA, FAMILY_LIST_MOVE, FAMILY_BITMAP, FAMILY_KEYSPACE):
             return run_on_several(self, request, a, out)
-        if op >= ZUNION:
+        if family in (FAMILY_ZSET_ALGEBRA, FAMILY_ZSET_POP, FAMILY_GEO_SEARCH):
             return run_on_sorted_sets(self, request, a, out)
-        if op >= XREAD:
+        if family == FAMILY_STREAM_READ:
             return read_stream(self, request, a, out)
-        if op >= PFADD:
+        if family == FAMILY_HYPERLOGLOG:
             return run_on_log(self, request, a, out)
-        if op >= HGET:
+        if family in (FAMILY_HASH, FAMILY_SET, FAMILY_LIST, FAMILY_ZSET, FAMILY_STREAM):
             return run_on_packed(self, request, a, out)
         return read_string(self, request, a, out)
 

@@ -582,7 +582,7 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) noexcept:
         return False
     if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.least[op] <= request.count <= core.most[op]:
         return False
-    if not (core.has_slot[op] or (MGET <= op <= TOUCH and request.count == 2)):
+    if not (core.has_slot[op] or (family_of(op) == FAMILY_MULTI_KEY and request.count == 2)):
         return False
     return engine.allows == NULL or engine.has_right(request)
 

@@ -196,7 +196,7 @@ cdef class Core:
             self.functions[op] = entry.function
         self.changes_session[op], self.on_data[op] = entry.touches_session and entry.name not in self.quiet, entry.only_runs
         # Of one stream that is read, the id comes last.
-        self.key_at[op] = 3 if entry.runs_script else -2 if XREAD <= op <= XREADGROUP else entry.only_key or 1
+        self.key_at[op] = 3 if entry.runs_script else -2 if key_layout(op) == KEYS_STREAMS else entry.only_key or 1
         self.keys_at[op][0], self.keys_at[op][1], self.keys_at[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
         self.least[op], self.most[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
@@ -237,7 +237,7 @@ cdef class Core:
                     continue
                 if entry.name in rights.free:
                     mask[op] = 1
-                elif entry.name in rights.prefixed and entry.reaches is None and (self.has_one_key[op] or MGET <= op <= TOUCH):
+                elif entry.name in rights.prefixed and entry.reaches is None and (self.has_one_key[op] or family_of(op) == FAMILY_MULTI_KEY):
                     mask[op] = IF_PREFIXED
             rights.mask = bytes(mask)
         return rights.mask

@@ -50,7 +50,7 @@ cdef bint run_on_long(Engine engine, Request* request, Argument* a, Record* reco
     cdef int op = request.op, outcome
     cdef size_t replies = out.size
     cdef object value = value_of(record)
-    if op >= XADD:
+    if family_of(op) == FAMILY_STREAM:
         return type(value) is Stream and run_on_stream(engine, request, a, record, value, out)
     if engine.core.writes[op]:
         if engine.table.copies or (op in (LPUSH, RPUSH, LPUSHX, RPUSHX, ZADD, ZINCRBY, GEOADD) and is_awaited(engine, &a[1])):

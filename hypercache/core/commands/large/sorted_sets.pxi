@@ -296,7 +296,7 @@ cdef int on_long_sorted_set(Engine engine, Request* request, Argument* a, LongSo
             return NOT_HERE
         add_number(out, c":", span.end - span.begin)
         return SAME
-    if ZRANGE <= op <= ZREVRANGEBYLEX:
+    if op in (ZRANGE, ZREVRANGE, ZRANGEBYSCORE, ZREVRANGEBYSCORE, ZRANGEBYLEX, ZREVRANGEBYLEX):
         return SAME if answer_range(engine, request, a, &ranked, out) else NOT_HERE
     return change_long_sorted_set(engine, request, a, value, out)
 

@@ -89,13 +89,14 @@ cdef inline bint find_text(Packed* value, Argument* wanted, int step, Argument* 
 
 cdef inline int code_for(int op) noexcept nogil:
     """Return of which type a command's values are."""
-    if op <= HINCRBY:
+    cdef int family = family_of(op)
+    if family == FAMILY_HASH:
         return HASH_CODE
-    if op <= SCARD:
+    if family == FAMILY_SET:
         return SET_CODE
-    if op <= LLEN:
+    if family == FAMILY_LIST:
         return LIST_CODE
-    return ZSET_CODE if op < XADD else STREAM_CODE
+    return ZSET_CODE if family == FAMILY_ZSET else STREAM_CODE
 
 
 cdef inline void bound(int64_t* first, int64_t* last, int64_t size) noexcept nogil:

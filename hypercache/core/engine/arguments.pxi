@@ -1,0 +1,110 @@
+# Limits of the compiled engine, and parsers for command arguments.
+
+# Those that are no part of the above, but seen to here.
+ALONE = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
+
+cdef enum:
+    # With those that Python runs.
+    KNOWN_MAX_COUNT = 512
+    NAME_MAX_BYTES = 23
+    PLACES_COUNT = 1024
+    SCRATCH_BYTES = 1 << 20
+    EVICTIONS_MAX_COUNT = 64
+    EVICTIONS_LEAST_COUNT = 2
+    RELEASED_COUNT = 64
+    # Of a full store, tombstones may take one in so many bytes (`hypercache.store.maintenance`).
+    TOMBSTONES_SHARE = 4
+    AMENDED_VALUE_BYTES = 8192
+
+# Each length of a name as bits that no capital letter has.
+cdef uint64_t[NAME_MAX_BYTES + 1] SIZES
+for _size in range(NAME_MAX_BYTES + 1):
+    SIZES[_size] = sum(0x20 << 8 * bit for bit in range(5) if _size >> bit & 1)
+
+cdef int64_t INT64_MOST = 0x7FFFFFFFFFFFFFFF
+cdef int64_t SECONDS_MOST = 1 << 50
+
+cdef extern from *:
+    """
+    #include <math.h>
+    #include <stdio.h>
+    #include <stdlib.h>
+
+    /* The sum of two numbers as Redis prints a long double; its length, or 0 where that is not for sure what Redis answers. */
+    static int hc_add_floats(const char *a, const char *b, char *text, size_t room) {
+    #if defined(__x86_64__)
+        char *end;
+        long double sum = strtold(a, &end);
+        if (*end || end == a) return 0;
+        sum += strtold(b, &end);
+        if (*end || end == b || !isfinite(sum) || sum > 1e17L || sum < -1e17L) return 0;
+        int n = snprintf(text, room, "%.17Lf", sum);
+        if (n <= 0 || (size_t)n >= room) return 0;
+        while (text[n - 1] == '0') n--;
+        if (text[n - 1] == '.') n--;
+        if (n == 2 && text[0] == '-' && text[1] == '0') { text[0] = '0'; n = 1; }
+        return n;
+    #else
+        /* Its long double is another one. */
+        (void)a, (void)b, (void)text, (void)room;
+        return 0;
+    #endif
+    }
+    """
+    int hc_add_floats(const char* a, const char* b, char* text, size_t room) nogil
+
+
+cdef inline bint is_word(Argument* argument, const char* word, size_t size) noexcept nogil:
+    """Compare an option, in any letter case, with its name in capitals."""
+    cdef size_t at
+    if argument.size != size:
+        return False
+    for at in range(size):
+        if (argument.at[at] & 0xDF) != word[at]:
+            return False
+    return True
+
+
+cdef bint to_int64(const char* text, size_t size, int64_t* number) noexcept nogil:
+    """Read the one text that a 64-bit integer has; False for any other."""
+    cdef uint64_t value = 0, most = <uint64_t>INT64_MOST
+    cdef bint negative = size > 1 and text[0] == c"-"
+    cdef size_t at = 1 if negative else 0
+    if not 0 < size <= 20 or (text[at] == c"0" and size > 1):
+        return False
+    while at < size:
+        if not c"0" <= text[at] <= c"9" or value > most // 10:
+            return False
+        value = value * 10 + <uint64_t>(text[at] - c"0")
+        at += 1
+    if value > most + negative:
+        return False
+    number[0] = <int64_t>(0 - value) if negative else <int64_t>value
+    return True
+
+
+cdef enum:
+    FLOATS_ROOM_BYTES = 64
+
+
+cdef size_t add_texts_as_floats(Argument* one, Argument* other, char* sum) noexcept nogil:
+    """Write the sum of two numbers as Redis prints it, and return how long that is; 0 where Python must say."""
+    cdef char[FLOATS_ROOM_BYTES] first
+    cdef char[FLOATS_ROOM_BYTES] second
+    if not is_float(one.at, one.size) or not is_float(other.at, other.size):
+        return 0
+    memcpy(first, one.at, one.size)
+    memcpy(second, other.at, other.size)
+    first[one.size] = second[other.size] = 0
+    return hc_add_floats(first, second, sum, FLOATS_ROOM_BYTES)
+
+
+cdef bint is_float(const char* text, size_t size) noexcept nogil:
+    """Say whether a text is a plain decimal number."""
+    cdef size_t at
+    if not 0 < size < 40:
+        return False
+    for at in range(size):
+        if not (c"0" <= text[at] <= c"9" or text[at] == c"." or (text[at] == c"-" and not at)):
+            return False
+    return True
