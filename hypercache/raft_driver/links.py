@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
+from hypercache.core.handlers import RaftFastPath
 from hypercache.errors import BusyError, HyperCacheError, MalformedMessageError, MessageTooLargeError, RequestError
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import RAFT_ANSWERS_MAX_COUNT
@@ -161,7 +162,7 @@ def _shutting_down() -> GenericError:
 
 
 @implementer(IMessageHandler)
-class RaftHandler:
+class RaftHandler(RaftFastPath):
     """Hands one type of Raft's requests to the core."""
 
     requires_auth = True

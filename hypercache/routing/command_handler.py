@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, maybeDeferred
 from zope.interface import implementer
 
+from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
@@ -42,7 +43,7 @@ _KEPT: Final = int(CommandFlag.KEPT)
 
 
 @implementer(IMessageHandler)
-class CommandHandler:
+class CommandHandler(CommandFastPath):
     """Runs commands on data for other nodes."""
 
     message_type = Command.TYPE

@@ -41,7 +41,7 @@ cdef Target target_for(PeerLine line, const uint8_t* head):
         return target
     line.target = None
     handler, name = line.handler_for(REPLICATE_DATA), PyBytes_FromStringAndSize(<const char*>head + REPLICATE_HEAD_BYTES, head[1])
-    found = handler.store_for(line.peer, name, hc_u32(head + 6), line.now_ms) if hasattr(handler, "store_for") else None
+    found = handler.store_for(line.peer, name, hc_u32(head + 6), line.now_ms) if isinstance(handler, ReplicationFastPath) else None
     if found is None or type(found[0].table) is not Table:
         return None
     target = line.target = Target()
@@ -97,7 +97,7 @@ cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
     if line.table is None:
         handler = line.handler_for(REPLICATE_DATA)
         line.store = text_of(&name)
-        store = handler.store_of_stranger(line.peer, line.store, line.now_ms) if hasattr(handler, "store_of_stranger") else None
+        store = handler.store_of_stranger(line.peer, line.store, line.now_ms) if isinstance(handler, ReplicationFastPath) else None
         if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
             return False
         line.table = store.table

@@ -51,9 +51,9 @@ cdef object message_in(PeerLine line, Frame* frame):
 cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
     """Give a request to its handler, with the promise of an answer (`hypercache.raft_driver.links.RaftHandler.take`)."""
     cdef Promise promise
-    take = getattr(line.handler_for(frame.type), "take", None)
+    handler = line.handler_for(frame.type)
     # The one at which reading stops is for Python.
-    if take is None or frame.flags != IS_NUMBERED or line.answering.later >= PROMISES_MAX_COUNT - 1:
+    if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or line.answering.later >= PROMISES_MAX_COUNT - 1:
         return False
     message = message_in(line, frame)
     if message is None:
@@ -63,7 +63,7 @@ cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
     line.answering.later += 1
     line.calm = False
     try:
-        answer = take(line.peer, message, promise)
+        answer = handler.take(line.peer, message, promise)
     except Exception:
         # A handler's bug is its own; the peer hears that there was one.
         answer = line.answering.internal_error(frame.type)

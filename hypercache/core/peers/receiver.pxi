@@ -342,7 +342,7 @@ cdef Desk desk_for(PeerLine line, const uint8_t* head):
             return desk
         desk.desk.served(0)
     handler, store = line.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
-    found = handler.desk_for(line.peer, store, head[1]) if hasattr(handler, "desk_for") else None
+    found = handler.desk_for(line.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
     if found is None:
         return None
     desk = Desk()

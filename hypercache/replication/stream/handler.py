@@ -10,6 +10,7 @@ from hypercache.changes.apply import DONE, RETRY_LATER, Applier
 from hypercache.changes.message_builder import SET_KEPT
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import set_message
+from hypercache.core.handlers import ReplicationFastPath
 from hypercache.interfaces import IMessageHandler
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
@@ -27,7 +28,7 @@ _JOINT_ANSWERS: Final = int(Capability.JOINT_ANSWERS)
 
 
 @implementer(IMessageHandler)
-class ReplicateHandler:
+class ReplicateHandler(ReplicationFastPath):
     """Applies ReplicateData.
 
     Args:

@@ -1,0 +1,46 @@
+"""Base classes of the message handlers that the compiled receiver may bypass.
+
+The receiver (`peers/receiver.pxi`) processes a frame itself only if the handler of its type derives from one of these classes. Any
+other handler, such as that of a plug-in, gets every message through ``handle``. The methods are abstract, so a handler that lacks
+one fails at start-up instead of silently running on the Python path.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class CommandFastPath(ABC):
+    """Handler of Command messages whose commands the core may run."""
+
+    @abstractmethod
+    def desk_for(self, link: Any, name: bytes, resp: int) -> Any:
+        """Return the executor for a store name and RESP version, or None if the message must go to ``handle``."""
+
+
+class ReplicationFastPath(ABC):
+    """Handler of ReplicateData messages whose records the core may apply."""
+
+    @abstractmethod
+    def store_for(self, link: Any, name: bytes, size: int, now_ms: int) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
+        """Return the store, the latest acceptable stamp time and a memory check, or None if the message must go to ``handle``."""
+
+    @abstractmethod
+    def store_of_stranger(self, link: Any, name: bytes, now_ms: int) -> Any:
+        """Return the store for the SETs of a base peer, or None if they must go to ``handle``."""
+
+    @abstractmethod
+    def watch(self, line: Any) -> None:
+        """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""
+
+
+class RaftFastPath(ABC):
+    """Handler of Raft requests that the core may decode and deliver."""
+
+    @abstractmethod
+    def take(self, link: Any, message: Any, promise: Any) -> Any:
+        """Process a request. Return the response, None if there is none, or ``promise`` if that will be called with it later."""
