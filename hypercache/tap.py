@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger, globalLogPublisher
 from twisted.python import usage
 
-from hypercache.config import read_settings
+from hypercache.config import Settings, read_settings
 from hypercache.errors import ConfigurationError, PluginError, StorageError
 from hypercache.roles.process.signals import hold_signals
 from hypercache.roles.process.tuning import garbage_left
@@ -18,25 +18,30 @@ if TYPE_CHECKING:
 
     from twisted.application.service import IService
 
-    from hypercache.config import Reading, Settings
+    from hypercache.config import Reading
     from hypercache.roles.role import Role
 
 _log = Logger()
+_DEFAULTS = Settings()
 
 
 class NodeOptions(usage.Options):
     """The options of every role."""
 
-    optParameters = [  # noqa: RUF012 - as usage.Options wants it
-        ["config", "c", None, "TOML file with the settings"],
-        ["resp", None, None, "Where Redis clients connect: a port, HOST:PORT, an endpoint string, or off"],
-        ["listen", None, None, "Where other nodes connect"],
-        ["admin", None, None, "Where operators connect, by HTTP"],
-        ["advertise", None, None, "HOST:PORT at which other nodes reach this one"],
-        ["data-dir", None, None, "Directory for what the node keeps"],
-        ["name", None, None, "The node's name"],
+    # The defaults are in the texts only: an option that is not given must not override the configuration file.
+    optParameters = [  # noqa: RUF012 - required by usage.Options
+        ["config", "c", None, "TOML configuration file [default: $HYPERCACHE_CONFIG]"],
+        ["resp", None, None, f"Client port: PORT, HOST:PORT, a Twisted endpoint, or off [default: {_DEFAULTS.resp.listen}]"],
+        ["listen", None, None, f"Cluster port, for other nodes [default: {_DEFAULTS.cluster.listen}]"],
+        ["admin", None, None, f"HTTP admin port [default: {_DEFAULTS.admin.listen}]"],
+        ["advertise", None, None, "HOST:PORT at which other nodes reach this one [default: the address of the cluster port]"],
+        ["data-dir", None, None, f"Data directory [default: {_DEFAULTS.node.data_dir}]"],
+        ["name", None, None, "Node name, shown in the log and the status [default: generated]"],
     ]
-    longdesc = "A single node needs no option. A further one joins with --join HOST:PORT of any other node's cluster port."
+    longdesc = (
+        "A single node needs no options. To add a node, pass --join with the cluster port of any member. "
+        "A port without a host listens on localhost only."
+    )
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,11 +49,11 @@ class NodeOptions(usage.Options):
         self["set"] = []
 
     def opt_join(self, address: str) -> None:
-        """HOST:PORT of a node to join; may be given several times."""
+        """HOST:PORT of a member to join; repeatable."""
         self["join"].append(address)
 
     def opt_set(self, override: str) -> None:
-        """section.key=value overrides the configuration file; may be given several times."""
+        """Override a setting: SECTION.KEY=VALUE; repeatable."""
         self["set"].append(override)
 
     def postOptions(self) -> None:
@@ -74,9 +79,9 @@ class Options(usage.Options):
     """The roles."""
 
     subCommands = [  # noqa: RUF012 - as usage.Options wants it
-        ["node", None, NodeOptions, "A cache node: serves Redis clients, holds keys"],
-        ["proxy", None, NodeOptions, "A proxy: serves Redis clients, and holds no keys; --join is required"],
-        ["storage", None, NodeOptions, "A storage node: keeps for good what cache nodes hold, in a backend"],
+        ["node", None, NodeOptions, "Cache node: stores keys and serves Redis clients"],
+        ["proxy", None, NodeOptions, "Proxy: a single endpoint for the cluster; requires --join"],
+        ["storage", None, NodeOptions, "Storage node: persists keys in LMDB, Redis or PostgreSQL"],
     ]
 
     def postOptions(self) -> None:

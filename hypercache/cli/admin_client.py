@@ -22,16 +22,16 @@ if TYPE_CHECKING:
 _TIMEOUT_SECONDS: Final = 5.0
 _ANSWER_MAX_BYTES: Final = 16 * MIB
 _OPTIONS: Final = (
-    click.option("--admin", default="127.0.0.1:8379", show_default=True, metavar="HOST:PORT", help="A node's port for operators."),
-    click.option("--tls", is_flag=True, help="The port has TLS."),
+    click.option("--admin", default="127.0.0.1:8379", show_default=True, metavar="HOST:PORT", help="Admin port of a node."),
+    click.option("--tls", is_flag=True, help="Connect with TLS."),
     click.option("--ca", type=HomePath(), help="PEM file with the authorities to trust; implies --tls. [default: the system's]"),
-    click.option("--certificate", type=HomePath(), help="PEM file with a certificate to show; implies --tls."),
+    click.option("--certificate", type=HomePath(), help="PEM file with a client certificate; implies --tls."),
     click.option("--key", type=HomePath(), help="PEM file with its key. [default: the certificate's file]"),
 )
 
 
 class AdminPort:
-    """A node's port for operators. Any PEM file turns TLS on. Raises ConfigurationError for a bad address or file."""
+    """Admin port of a node. Any PEM file turns TLS on. Raises ConfigurationError for a bad address or file."""
 
     def __init__(self, admin: str, tls: bool, ca: str | None, certificate: str | None, key: str | None) -> None:
         self._address = format_address(*parse_address(admin))

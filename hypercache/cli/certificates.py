@@ -56,19 +56,19 @@ def _shared(command: Callable[..., Any]) -> Callable[..., Any]:
         type=HomePath(file_okay=False, path_type=Path),
         default="certs",
         show_default=True,
-        help="Where the files are.",
+        help="Directory of the certificate files.",
     )
-    force = click.option("--force", is_flag=True, help="Replace files that are there.")
+    force = click.option("--force", is_flag=True, help="Overwrite existing files.")
     return directory(force(command))
 
 
 def _days(default: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    return click.option("--days", type=_DAYS, default=default, show_default=True, help="How long it is valid.")
+    return click.option("--days", type=_DAYS, default=default, show_default=True, help="Validity period.")
 
 
 @click.group()
 def certs() -> None:
-    """Make the certificates of a cluster: an authority first, then nodes and clients."""
+    """Create TLS certificates: first a CA, then those of nodes and clients."""
 
 
 @certs.command()
@@ -76,7 +76,7 @@ def certs() -> None:
 @_days(AUTHORITY_LIFE_DAYS)
 @click.option("--name", default="HyperCache CA", show_default=True, help="The authority's name.")
 def ca(directory: Path, force: bool, days: int, name: str) -> None:
-    """Make the authority that signs the others."""
+    """Create the certificate authority (CA)."""
     try:
         files = _write(directory, _CA, make_authority(name, time.time(), days=days), force=force)
     except HyperCacheError as error:
@@ -99,7 +99,7 @@ def ca(directory: Path, force: bool, days: int, name: str) -> None:
     help=f"A name or address under which clients reach the node; repeatable. [default: {', '.join(LOCAL_HOSTS)}]",
 )
 def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts: tuple[str, ...]) -> None:
-    """Make the certificate of a node."""
+    """Create a node certificate."""
     try:
         issued = _authority(directory).issue_node(
             CertificateIdentity(cluster, node), time.time(), hosts=hosts or LOCAL_HOSTS, days=days
@@ -117,7 +117,7 @@ def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts
 @_days(CERTIFICATE_LIFE_DAYS)
 @click.option("--name", required=True, help="The client's name.")
 def client(directory: Path, force: bool, days: int, name: str) -> None:
-    """Make the certificate of a client."""
+    """Create a client certificate."""
     try:
         issued = _authority(directory).issue_client(name, time.time(), days=days)
         certificate, key = _write(directory, f"client-{name.replace(' ', '_')}", issued, force=force)

@@ -61,11 +61,14 @@ def _show(chunks: Iterable[bytes], schema: Schema, as_lines: bool) -> bool:
 
 @click.command()
 @click.argument("file", type=click.File("rb"), default="-")
-@click.option("--json", "as_lines", is_flag=True, help="One JSON object a line.")
+@click.option("--json", "as_lines", is_flag=True, help="Print one JSON object per line.")
 @click.option("--hex", "is_hex", is_flag=True, help="The input is hex digits.")
 @click.option("--pcap", "is_capture", is_flag=True, help="The input is a pcap capture; each TCP stream is followed.")
 def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> None:
-    """Show the frames in FILE (- for standard input). Exits with 1 where not every byte belongs to a sound frame."""
+    """Decode the frames in a file or a packet capture.
+
+    FILE defaults to standard input. Exits with 1 if any byte is not part of a valid frame.
+    """
     sound = True
     known = understood()
     if is_capture:
@@ -84,7 +87,7 @@ def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> N
 @click.command()
 @click.argument("file", type=click.File("rb"), default="-")
 def encode(file: BinaryIO) -> None:
-    """Turn JSON lines, as inspect --json prints them, into frames on standard output."""
+    """Encode JSON lines, as printed by inspect --json, into frames on standard output."""
     out = sys.stdout.buffer
     known = understood()
     try:
@@ -135,7 +138,7 @@ def _class_of(row: dict[str, Any], schema: Schema) -> type[Message] | None:
 @click.command()
 @click.option("--json", "as_data", is_flag=True, help="JSON instead of a table.")
 def schema(as_data: bool) -> None:
-    """Show the declaration of every message, plug-ins' included."""
+    """Show the layout of every message type, including those of plug-ins."""
     known = understood()
     if as_data:
         click.echo(json.dumps(known.document(), indent=2))

@@ -66,11 +66,14 @@ To rotate:
     "--from",
     "begin",
     metavar="DATE",
-    help="When it begins: 2027-01-01, or 2027-01-01T12:00:00Z. [default: now; where it follows a key, in a day at most]",
+    help="Start of validity: 2027-01-01 or 2027-01-01T12:00:00Z. [default: now; within a day if it replaces a key]",
 )
 @click.option("--id", "key_id", metavar="NAME", help="The key's name, which is no secret. [default: made from its date]")
 def keygen(file: Path, node: int, days: int, begin: str | None, key_id: str | None) -> None:
-    """Make a key, and the key FILE where there is none; append the key where there is one."""
+    """Generate an HMAC key and append it to a key file.
+
+    FILE is created if it does not exist.
+    """
     try:
         held = held_keys(file)
         valid_from = _begin(held, node, time.time()) if begin is None else _seconds(begin)

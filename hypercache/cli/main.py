@@ -1,6 +1,8 @@
-"""The group of all commands."""
+"""The ``hypercache`` command and its subcommands, grouped by task."""
 
 from __future__ import annotations
+
+from typing import Final
 
 import click
 
@@ -13,19 +15,28 @@ from hypercache.cli.settings import config
 from hypercache.cli.status import status
 from hypercache.version import __version__
 
+_TASKS: Final = {
+    "Monitor a cluster": (status, rebalance),
+    "Configure a node": (config, plugins_command),
+    "Secure a cluster": (certs, keygen),
+    "Debug the node-to-node protocol": (inspect, encode, schema),
+}
 
-@click.group()
+
+class _TaskGroup(click.Group):
+    """Lists the subcommands by task, each with the full first paragraph of its help."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        for task, commands in _TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(f"{each.name:{width}}", (each.help or "").partition("\n")[0]) for each in commands])
+
+
+@click.group(cls=_TaskGroup, commands=[command for commands in _TASKS.values() for command in commands])
 @click.version_option(__version__, prog_name="hypercache")
 def main() -> None:
-    """Look at HyperCache's frames and settings. A node is started by: twistd -n hypercache node."""
+    """Manage and inspect a HyperCache cluster.
 
-
-main.add_command(inspect)
-main.add_command(encode)
-main.add_command(schema)
-main.add_command(config)
-main.add_command(keygen)
-main.add_command(plugins_command)
-main.add_command(certs)
-main.add_command(status)
-main.add_command(rebalance)
+    To start a node, run: twistd -n hypercache node
+    """

@@ -23,7 +23,10 @@ def understood() -> Schema:
 @settings_options
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of text.")
 def plugins_command(file: str | None, overrides: tuple[str, ...], as_json: bool) -> None:
-    """List the plug-ins, where each comes from, and why one is left out. Exits with 1 where one cannot be used."""
+    """List the installed plug-ins, their origin, and why any is not loaded.
+
+    Exits with 1 if a plug-in fails to load.
+    """
     settings = read(file, overrides).settings
     # All are to be listed, also where a node would refuse to start for one of them.
     plugins = load_plugins(msgspec.structs.replace(settings.plugins, strict=False))

@@ -17,10 +17,13 @@ _PAUSE_SECONDS: Final = 1.0
 
 @click.command()
 @admin_options
-@click.option("--watch", is_flag=True, help="Stay until the plan is over.")
-@click.option("--every", type=click.FloatRange(0.01), default=_PAUSE_SECONDS, show_default=True, help="Seconds between two looks.")
+@click.option("--watch", is_flag=True, help="Keep updating until rebalancing has finished.")
+@click.option("--every", type=click.FloatRange(0.01), default=_PAUSE_SECONDS, show_default=True, help="Seconds between updates.")
 def rebalance(watch: bool, every: float, **port: Any) -> None:
-    """Show the rebalancing plan that is under way; with --watch, until it is over. The leader knows of everybody's progress."""
+    """Show the progress of rebalancing.
+
+    Only the leader knows the progress of all members.
+    """
     console = Console()
     try:
         asked = AdminPort(**port)

@@ -39,7 +39,7 @@ def read(file: str | None, overrides: tuple[str, ...]) -> Reading:
 
 @click.group()
 def config() -> None:
-    """Check and show settings."""
+    """Validate a configuration file, or show the effective settings."""
 
 
 @config.command()
@@ -49,10 +49,13 @@ def config() -> None:
     type=click.Choice(("node", "proxy", "storage"), case_sensitive=False),
     default="node",
     show_default=True,
-    help="What is to be started with it.",
+    help="The role that will use the file.",
 )
 def validate(file: str, role: str) -> None:
-    """Say what would keep a node from starting with a configuration FILE here; exit with 1 where something would."""
+    """Check a configuration FILE on this machine.
+
+    Exits with 1 if a node could not start with it.
+    """
     # All that a node consists of: other commands need not wait for it.
     from twisted.internet import reactor
 
@@ -73,7 +76,7 @@ def validate(file: str, role: str) -> None:
 @settings_options
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
 def show(file: str | None, overrides: tuple[str, ...], as_json: bool) -> None:
-    """Show the settings that a node would have here, defaults included, and where each that is no default comes from."""
+    """Show the effective settings and their origin."""
     reading = read(file, overrides)
     if as_json:
         click.echo(msgspec.json.format(msgspec.json.encode(reading.settings)).decode())

@@ -26,7 +26,7 @@ _EXIT_DEGRADED: Final = 4
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of tables.")
 @click.option("--strict", is_flag=True, help="Exit with 4 if any member is down or unreachable.")
 def status(as_json: bool, strict: bool, **port: Any) -> None:
-    """Show members, their states, who leads, and the ring, as a node knows them.
+    """Show the members, their states, the leader and the ring, as seen by one node.
 
     A member that the node cannot reach is shown as unknown. Exits with 1 if the node does not answer, and with 3 if it has no
     leader or cannot reach a majority of the voters.
