@@ -91,7 +91,7 @@ class Asking:
         pending = self._request(link, "", [FILLED, b"%d" % since])
         return pending.addCallback(lambda reply: int.from_bytes(reply or b"", "big"))
 
-    def tell_filled(self, link: PeerLink, since: int, slots: int) -> Deferred[Any]:
+    def mark_filled(self, link: PeerLink, since: int, slots: int) -> Deferred[Any]:
         """Mark the slots in a bitmap as fully backfilled."""
         return self._request(link, "", [FILLED, b"%d" % since, slots.to_bytes(SLOTS // 8, "big")])
 
@@ -117,7 +117,7 @@ def _parse_reply(reply: CommandReply) -> Any:
     try:
         parsed = reader.gets()
     except hiredis.ProtocolError as error:
-        raise BackendUnavailableError(f"a storage node's answer cannot be read: {error}") from None
+        raise BackendUnavailableError(f"cannot parse a storage node's reply: {error}") from None
     if parsed is False or isinstance(parsed, hiredis.ReplyError):
         raise BackendUnavailableError(str(parsed))
     return parsed
@@ -126,4 +126,4 @@ def _parse_reply(reply: CommandReply) -> Any:
 def _check_length(reply: Any, requested: Sized) -> None:
     """Raise BackendUnavailableError unless the reply has one element per requested item."""
     if not isinstance(reply, list) or len(reply) != len(requested):
-        raise BackendUnavailableError(f"a storage node was asked for {len(requested)} keys or slots and answers otherwise")
+        raise BackendUnavailableError(f"a storage node's reply does not match the {len(requested)} keys or slots requested")

@@ -93,15 +93,15 @@ class ReadThrough:
         self._slow_client = patient
         self._clock = clock
         self._outage = Outage(_log, clock, "the storage tier cannot be read", "the storage tier can be read again")
-        # Returns whether a storage node has a complete copy of a slot: ``is_whole(node_id, slot)``.
-        self.is_whole: Callable[[int, int], bool] = lambda node_id, slot: True
+        # Returns whether a storage node has a complete copy of a slot: ``is_complete(node_id, slot)``.
+        self.is_complete: Callable[[int, int], bool] = lambda node_id, slot: True
         # Returns whether the storage nodes have all local records of a store, apart from queued changes.
         self.is_settled: Callable[[Store], bool] = lambda store: True
         self.pressure = BackPressure(queue, keyspace, lambda store: self.is_settled(store))  # blocks writes while the tier lags
         # Scheduled and running fetches by store and key, so that concurrent misses share one.
         self._fetching: dict[tuple[str, bytes], _Fetch] = {}
         # By store, the batch being collected in this reactor iteration.
-        self._gathered: dict[str, _Fetch] = {}
+        self._buffered: dict[str, _Fetch] = {}
         # By storage node, the link on which floors were fetched, and for which stores.
         self._floors_fetched: dict[int, tuple[PeerLink, set[str]]] = {}
         self.fetched = self.found = 0  # keys requested, and keys found
@@ -115,7 +115,7 @@ class ReadThrough:
             key
             for key in missing_keys(store, entries, requests, Needs.KEY)
             # A key that is missing here but has a queued change was deleted.
-            if not queue.knows_better(store.name, key)
+            if not queue.has_newer(store.name, key)
         ]
         if not missing:
             return False
@@ -174,7 +174,7 @@ class ReadThrough:
             remaining, applied = [], 0
             for some, parts in zip(by_node.values(), told, strict=True):
                 for (slot, _), (cursor, records) in zip(some, parts, strict=True):
-                    applied += sum(self._put(store, each) for each in records if not self._queue.knows_better(store.name, each.key))
+                    applied += sum(self._put(store, each) for each in records if not self._queue.has_newer(store.name, each.key))
                     if cursor:
                         remaining.append((slot, cursor))
             return remaining, applied
@@ -190,7 +190,7 @@ class ReadThrough:
         for key in keys:
             fetch = self._fetching.get((name, key))
             if fetch is None:
-                fetch = self._fetching[name, key] = self._open(store)
+                fetch = self._fetching[name, key] = self._current_batch(store)
                 fetch.keys.append(key)
             fetches[id(fetch)] = fetch
         if len(fetches) > 1:
@@ -198,18 +198,18 @@ class ReadThrough:
         for fetch in fetches.values():
             fetch.waiters.append((done, keys))
 
-    def _open(self, store: Store) -> _Fetch:
+    def _current_batch(self, store: Store) -> _Fetch:
         """Return the store's batch for this reactor iteration, starting a new one if it is full."""
-        fetch = self._gathered.get(store.name)
+        fetch = self._buffered.get(store.name)
         if fetch is None or len(fetch.keys) >= STORAGE_FETCH_MAX_COUNT:
-            fetch = self._gathered[store.name] = _Fetch(store, self._asking)
+            fetch = self._buffered[store.name] = _Fetch(store, self._asking)
             self._clock.callLater(0, self._begin, fetch)
         return fetch
 
     def _begin(self, fetch: _Fetch) -> None:
         name = fetch.store.name
-        if self._gathered.get(name) is fetch:
-            del self._gathered[name]
+        if self._buffered.get(name) is fetch:
+            del self._buffered[name]
         self.fetched += len(fetch.keys)
         self._send(fetch)
 
@@ -269,7 +269,8 @@ class ReadThrough:
         responders = {node_id for node_id, (success, _) in zip(node_ids, responses, strict=True) if success}
         if not results or not all(self._is_authoritative(responders, slot) for slot in {slot_of(key) for key in fetch.keys}):
             reason = next(
-                (response.getErrorMessage() for success, response in responses if not success), "the others are being filled"
+                (response.getErrorMessage() for success, response in responses if not success),
+                "the reachable storage nodes are being backfilled",
             )
             self._outage.failed(reason)
             self._end(fetch, UNREADABLE)
@@ -277,9 +278,9 @@ class ReadThrough:
         self._outage.worked()
         self._queue.catch_up()
         records = {key: _latest(versions) for key, *versions in zip(fetch.keys, *results, strict=True)}
-        self._end(fetch, None, self._take(fetch, records))
+        self._end(fetch, None, self._insert_records(fetch, records))
 
-    def _take(self, fetch: _Fetch, records: dict[bytes, StoredRecord | None]) -> set[int]:
+    def _insert_records(self, fetch: _Fetch, records: dict[bytes, StoredRecord | None]) -> set[int]:
         """Insert the fetched records, one waiter at a time, while there is memory.
 
         Returns the indexes of the waiters whose records did not fit. They must wait until the others have read theirs.
@@ -295,14 +296,14 @@ class ReadThrough:
             for key in wanted:
                 record = records.pop(key)
                 # Check the queue: a node without replicas keeps no tombstone for a key deleted meanwhile.
-                if record is not None and not self._queue.knows_better(store.name, key):
+                if record is not None and not self._queue.has_newer(store.name, key):
                     self.found += 1
                     self._put(store, record)
         return unserved
 
     def _is_authoritative(self, responders: set[int], slot: int) -> bool:
         """Return whether the responses are authoritative: one node has the complete slot, or all nodes responded."""
-        return any(self.is_whole(node_id, slot) for node_id in responders) or responders >= self._queue.senders.keys()
+        return any(self.is_complete(node_id, slot) for node_id in responders) or responders >= self._queue.senders.keys()
 
     def _split(self, fetch: _Fetch) -> None:
         """Split a fetch whose reply exceeded a frame, and fetch the halves one after the other."""
@@ -332,7 +333,7 @@ class ReadThrough:
         self._send(second)
 
     def _on_internal_error(self, failure: Failure, fetch: _Fetch) -> None:
-        _log.failure("what the storage tier has told could not be taken", failure)
+        _log.failure("cannot process the storage tier's response", failure)
         self._end(fetch, UNREADABLE)
 
     def _end(self, fetch: _Fetch, error: str | None, unserved: Collection[int] = ()) -> None:

@@ -65,7 +65,7 @@ def head_of(record: StoredRecord) -> bytes:
 def unpack(store: str, key: bytes, data: bytes | memoryview) -> StoredRecord:
     """Decode the output of `pack`. Raises BackendRefusedError if the data is too short to be a record."""
     if len(data) < HEAD_BYTES:
-        raise BackendRefusedError(f"what is kept of {key!r} in the store {store!r} is no record: {len(data)} bytes")
+        raise BackendRefusedError(f"the data of {key!r} in the store {store!r} is not a valid record: {len(data)} bytes")
     stamp, deadline, kind = _HEAD.unpack_from(data)
     return StoredRecord(store, key, value_of(kind, data[HEAD_BYTES:]), deadline, int.from_bytes(stamp, "big"))
 

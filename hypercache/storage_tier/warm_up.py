@@ -38,11 +38,11 @@ class WarmUp:
     """
 
     def __init__(self, reading: ReadThrough, keyspace: Keyspace, *, rate: int, clock: Any) -> None:
-        self._reading = reading
+        self._read_through = reading
         self._keyspace = keyspace
         self._rate = rate  # limit in bytes per second
         self._clock = clock
-        self._outage = Outage(_log, clock, "slots cannot be brought from the storage tier", "slots are brought from there again")
+        self._outage = Outage(_log, clock, "warm-up cannot read from the storage tier", "warm-up has resumed")
         self._since_pause = 0
         self._queue: Pulls[str] = Pulls(1)
         self._stopped = False
@@ -70,7 +70,7 @@ class WarmUp:
     def _failed(self, failure: Failure) -> None:
         # The next call to `add` restarts it.
         self.running = False
-        _log.failure("the warm-up ended", failure)
+        _log.failure("warm-up failed", failure)
 
     async def _fill(self) -> None:
         before = self.keys
@@ -85,13 +85,13 @@ class WarmUp:
         self._queue.clear()
         self.running = False
         if self.keys > before:
-            _log.info("{count} keys were brought from the storage tier", count=self.keys - before)
+            _log.info("warm-up loaded {count} keys from the storage tier", count=self.keys - before)
 
     async def _fill_slots(self, store: Store, slots: list[int]) -> None:
         cursors = [(slot, b"") for slot in slots]
         while cursors and not self._stopped and not self._is_full():
             before = store.used_bytes()
-            cursors, count = await self._with_retries(partial(self._reading.scan, store, cursors, STORAGE_WARM_UP_COUNT))
+            cursors, count = await self._with_retries(partial(self._read_through.scan, store, cursors, STORAGE_WARM_UP_COUNT))
             self.keys += count
             self._since_pause += max(0, store.used_bytes() - before)
             if self._since_pause >= _PAUSE_BYTES:

@@ -301,7 +301,7 @@ class Node:
         raise AssertionError("it did not come true")
 
     def level(self) -> None:
-        self.until(lambda: not self.queue.pending and not self.queue._gathered)
+        self.until(lambda: not self.queue.pending and not self.queue._buffered)
 
     def kill(self) -> None:
         """Die: nothing more is written or sent, and the file is another process' to open."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from hypercache.storage_tier.write_behind.service import NOT_KEPT
+from hypercache.storage_tier.write_behind.service import NOT_DURABLE
 from tests.conftest import NodeProcess, free_port, wait_until
 from tests.storage_tier.servers import Postgres, redis_server
 from tests.storage_tier.tiers import Tier, client_of, figure, forget, is_brought, reads, restarted, wait_for_members
@@ -270,7 +270,7 @@ def test_a_full_disk_is_told_to_who_writes_and_loses_nothing(tier: Tier) -> None
                 refused.add(str(error))
                 break
         assert 20 < len(kept) < 200
-        assert refused == {NOT_KEPT}
+        assert refused == {NOT_DURABLE}
         # What is in memory can be read.
         assert client.get("k0") == b"0" + LARGE * 30
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (unlimited, unlimited))

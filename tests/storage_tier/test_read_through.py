@@ -11,7 +11,7 @@ from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
 from hypercache.storage_tier.read_through import UNREADABLE
-from hypercache.storage_tier.server.reads import AWAY, Serving
+from hypercache.storage_tier.server.reads import UNAVAILABLE, Serving
 from hypercache.wire.messages import Command, CommandReply, GenericError
 from tests.storage_tier.nodes import NOW_MS, Context, Node, StorageNode, ThreadlessReactor
 
@@ -283,7 +283,7 @@ def test_a_storage_node_answers_what_it_was_asked_and_nothing_else(one: StorageN
 def test_a_backend_that_cannot_be_read_says_whether_to_ask_again(one: StorageNode) -> None:
     fetch = b"*2\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n"
     one.backend.fault = BackendUnavailableError("down")
-    assert serve(one, fetch).replies == b"-" + AWAY.encode() + b"\r\n"
+    assert serve(one, fetch).replies == b"-" + UNAVAILABLE.encode() + b"\r\n"
     one.backend.fault = BackendRefusedError("no rights")
     assert serve(one, fetch).replies.startswith(b"-ERR")
 

@@ -117,7 +117,7 @@ class TierNode:
 
     def is_in_sync(self) -> bool:
         queue, filling = self.tier.queue, self.tier.filling
-        return not (queue.pending or queue._gathered or filling.unsettled or filling.unfilled or self.tier.warm_up.running)
+        return not (queue.pending or queue._buffered or filling.unsettled or filling.unfilled or self.tier.warm_up.running)
 
     def level(self) -> None:
         # Who is a member is looked up every now and then.

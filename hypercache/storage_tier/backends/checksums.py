@@ -22,7 +22,7 @@ _KIND_OFFSET: Final = HEAD_BYTES - 1
 _BODY_OFFSET: Final = HEAD_BYTES + _CHECKSUMS.size
 
 
-def seal(prefix: bytes, name: bytes, record: StoredRecord) -> bytes:
+def encode_record(prefix: bytes, name: bytes, record: StoredRecord) -> bytes:
     """Encode a record with its checksums."""
     head = head_of(record)
     head = head[:_KIND_OFFSET] + bytes((head[_KIND_OFFSET] | _CHECKSUMMED,))
@@ -31,7 +31,7 @@ def seal(prefix: bytes, name: bytes, record: StoredRecord) -> bytes:
     return b"".join((head, _CHECKSUMS.pack(crc32(prefix + name + head + key), crc32(value)), key, value))
 
 
-def is_sound(prefix: bytes, name: bytes, data: memoryview) -> bool:
+def is_valid(prefix: bytes, name: bytes, data: memoryview) -> bool:
     """Return whether the header and key match their checksum. A legacy record only needs to be long enough."""
     if len(data) < HEAD_BYTES or not data[_KIND_OFFSET] & _CHECKSUMMED:
         return len(data) >= HEAD_BYTES
@@ -39,7 +39,7 @@ def is_sound(prefix: bytes, name: bytes, data: memoryview) -> bool:
     return len(data) >= _BODY_OFFSET and bool(_CHECKSUMS.unpack_from(data, HEAD_BYTES)[0] == crc32(prefix + name + head))
 
 
-def unseal(store: str, prefix: bytes, name: bytes, data: memoryview) -> StoredRecord:
+def decode_record(store: str, prefix: bytes, name: bytes, data: memoryview) -> StoredRecord:
     """Decode a record. Raises BackendRefusedError on a checksum mismatch."""
     key = key_of(name)
     if key is not None and len(data) >= _BODY_OFFSET:
@@ -48,7 +48,7 @@ def unseal(store: str, prefix: bytes, name: bytes, data: memoryview) -> StoredRe
         value = bytes(data[_BODY_OFFSET:])
         if kind & _CHECKSUMMED and checksum == crc32(prefix + name + bytes(data[:HEAD_BYTES])) and value_checksum == crc32(value):
             return StoredRecord(store, key, value_of(kind & ~_CHECKSUMMED, value), deadline, int.from_bytes(stamp, "big"))
-    if not is_sound(prefix, name, data):
+    if not is_valid(prefix, name, data):
         raise BackendRefusedError(f"a record of the store {store!r} does not match its checksum")
     value_offset = _value_offset(name, data)
     value = bytes(data[value_offset:])

@@ -13,19 +13,19 @@ if TYPE_CHECKING:
 
     from hypercache.storage_tier.records import StoredRecord
 
-IN_PARTS: Final = Encoded()
+CHUNKED: Final = Encoded()
 """Placeholder for a chunked value. It has no type, so releases without chunking do not mistake it for a value."""
 
 _HEAD: Final = struct.Struct(">?Q")
 """Header of the first chunk: whether the value is `Encoded`, and its length in bytes."""
 
 
-def is_long(record: StoredRecord) -> bool:
+def needs_chunking(record: StoredRecord) -> bool:
     """Return whether a record's value must be chunked."""
     return record.value is not None and len(record.value) > STORAGE_PART_BYTES
 
 
-def cut(value: bytes) -> Iterator[bytes]:
+def split_chunks(value: bytes) -> Iterator[bytes]:
     """Yield the chunks of a value."""
     view = memoryview(value)
     yield _HEAD.pack(type(value) is Encoded, len(value)) + view[:STORAGE_PART_BYTES]
@@ -33,7 +33,7 @@ def cut(value: bytes) -> Iterator[bytes]:
         yield bytes(view[offset : offset + STORAGE_PART_BYTES])
 
 
-def joined(chunks: Sequence[bytes]) -> bytes | None:
+def join_chunks(chunks: Sequence[bytes]) -> bytes | None:
     """Reassemble a value, or return None if chunks are missing."""
     if not chunks:
         return None

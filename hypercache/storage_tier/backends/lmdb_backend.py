@@ -22,7 +22,7 @@ from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IStorageBackendFactory
 from hypercache.limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
 from hypercache.slots import slot_of
-from hypercache.storage_tier.backends.checksums import due_ms_of, is_sound, seal, unseal
+from hypercache.storage_tier.backends.checksums import decode_record, due_ms_of, encode_record, is_valid
 from hypercache.storage_tier.backends.lmdb_file import open_environment
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.records import HEAD_BYTES, STAMP_BYTES, StoredRecord, short_name, stamp_bytes
@@ -89,16 +89,14 @@ class LMDBEngine:
         # Index keys of the records found to be corrupt.
         self._damaged: set[bytes] = set()
         self._data = path / "data.mdb"
-        self._remedy = (
-            f"put a backup in its place, or remove the folder {path}, with this node stopped: others bring what they have"
-        )
+        self._remedy = f"stop this node, then restore a backup or remove the folder {path} to have it backfilled from other nodes"
 
     def open(self) -> None:
         """Open or create the environment."""
         self._env = env = open_environment(
             self._path,
             check_all,
-            way_out=self._remedy,
+            remedy=self._remedy,
             map_size=self._map_bytes,
             max_dbs=_TABLES_COUNT,
             max_readers=_READERS_COUNT,
@@ -175,7 +173,7 @@ class LMDBEngine:
     def _grow(self) -> None:
         size = self._env.info()["map_size"]
         if size >= self._map_max_bytes:
-            raise BackendUnavailableError(f"{self._path} has reached its bound of {size} bytes")
+            raise BackendUnavailableError(f"{self._path} has reached its limit of {size} bytes")
         with self._map_lock:
             self._env.set_mapsize(min(size * _GROWTH, self._map_max_bytes))
 
@@ -194,12 +192,12 @@ class LMDBEngine:
         index_key = prefix + name
         existing = transaction.get(index_key, db=self._records)
         # A corrupt record is overwritten by any new write of its key.
-        if existing is not None and index_key not in self._damaged and is_sound(prefix, name, existing):
+        if existing is not None and index_key not in self._damaged and is_valid(prefix, name, existing):
             if bytes(existing[:STAMP_BYTES]) >= stamp_bytes(record.stamp):
                 return
             self._remove_due(transaction, index_key, bytes(existing[:HEAD_BYTES]))
         self._damaged.discard(index_key)
-        transaction.put(index_key, seal(prefix, name, record), db=self._records)
+        transaction.put(index_key, encode_record(prefix, name, record), db=self._records)
         if record.due_ms:
             transaction.put(_TIME.pack(record.due_ms) + index_key, b"", db=self._due)
 
@@ -268,7 +266,7 @@ class LMDBEngine:
         data = transaction.get(slot + name, db=self._records)
         if data is not None:
             try:
-                record = unseal(store, slot, name, data)
+                record = decode_record(store, slot, name, data)
             except BackendRefusedError as error:
                 raise self._record_corruption(slot + name, error) from None
             return record if stamp_bytes(record.stamp) > info.floor else None
@@ -278,14 +276,12 @@ class LMDBEngine:
         if (present and not self._is_valid(records)) or (
             (records.prev() if present else records.last()) and not self._is_valid(records)
         ):
-            raise self._record_corruption(
-                bytes(records.key()), "a key beside the one that was asked for does not match its checksum"
-            )
+            raise self._record_corruption(bytes(records.key()), "a key next to the requested one does not match its checksum")
         return None
 
     def _is_valid(self, records: Any) -> bool:
         index_key = bytes(records.key())
-        return is_sound(index_key[: _PREFIX.size], index_key[_PREFIX.size :], records.value())
+        return is_valid(index_key[: _PREFIX.size], index_key[_PREFIX.size :], records.value())
 
     def _record_corruption(self, index_key: bytes, reason: object) -> BackendRefusedError:
         """Remember a corrupt record, and return the error for the reader."""
@@ -314,7 +310,7 @@ class LMDBEngine:
             if len(found) >= count:
                 return name, found
             try:
-                record = unseal(store, prefix, name, records.value())
+                record = decode_record(store, prefix, name, records.value())
             except BackendRefusedError as error:
                 self._record_corruption(index_key, error)
             else:
@@ -378,7 +374,7 @@ class LMDBEngine:
 
 def _unpack_store_info(name: bytes, data: bytes) -> _StoreInfo:
     if _SUM.pack(crc32(name + data[: _STORE.size])) != data[_STORE.size :]:
-        raise BackendRefusedError(f"what is known of the store {name!r} does not match its checksum")
+        raise BackendRefusedError(f"the metadata of the store {name!r} does not match its checksum")
     number, floor, unswept = _STORE.unpack_from(data)
     return _StoreInfo(number, floor, bool(unswept))
 
@@ -407,4 +403,4 @@ def check_all(path: str) -> None:
                 continue
             for index_key, data in transaction.cursor(db=table):
                 if name == b"records":
-                    unseal("?", bytes(index_key[: _PREFIX.size]), bytes(index_key[_PREFIX.size :]), data)
+                    decode_record("?", bytes(index_key[: _PREFIX.size]), bytes(index_key[_PREFIX.size :]), data)

@@ -22,7 +22,7 @@ To begin anew, remove the whole folder.
 """
 
 
-def open_environment(path: Path, check: Callable[[str], object], *, way_out: str, **options: Any) -> Any:
+def open_environment(path: Path, check: Callable[[str], object], *, remedy: str, **options: Any) -> Any:
     """Open or create an LMDB environment.
 
     ``check`` is a module-level function that reads the whole environment and raises on corruption. It is called if the file is
@@ -34,23 +34,23 @@ def open_environment(path: Path, check: Callable[[str], object], *, way_out: str
         path.mkdir(parents=True, exist_ok=True)
         if marker.exists() and not (data.exists() and data.stat().st_size):
             what = "is empty" if data.exists() else "is missing"
-            raise BackendRefusedError(f"{data} {what}, and there was data in it; {way_out}")
+            raise BackendRefusedError(f"{data} {what}, and there was data in it; {remedy}")
         environment = lmdb.open(str(path), **options)
         full_size = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
         if data.stat().st_size < full_size:
             environment.close()
-            _extend(data, full_size, check, way_out)
+            _extend(data, full_size, check, remedy)
             environment = lmdb.open(str(path), **options)
         if not marker.exists():
             marker.write_text(_MARKER_TEXT)
     except (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
-        raise BackendRefusedError(f"{data} is damaged ({error}); {way_out}") from None
+        raise BackendRefusedError(f"{data} is damaged ({error}); {remedy}") from None
     except (OSError, lmdb.Error) as error:
         raise BackendRefusedError(f"{path} cannot be opened: {error}") from None
     return environment
 
 
-def _extend(data: Path, full_size: int, check: Callable[[str], object], way_out: str) -> None:
+def _extend(data: Path, full_size: int, check: Callable[[str], object], remedy: str) -> None:
     """Extend the file to its full size and verify it. Reading a mapped page past the end would kill the process."""
     length = data.stat().st_size
     os.truncate(data, full_size)
@@ -62,4 +62,4 @@ def _extend(data: Path, full_size: int, check: Callable[[str], object], way_out:
     )
     if result.returncode:
         os.truncate(data, length)
-        raise BackendRefusedError(f"{data} is cut off: {length} bytes of {full_size} are there; {way_out}")
+        raise BackendRefusedError(f"{data} is cut off: {length} bytes of {full_size} are there; {remedy}")

@@ -14,7 +14,7 @@ from hypercache.interfaces import IStorageBackendFactory
 from hypercache.limits import STORAGE_PART_BYTES, STORAGE_STATEMENT_BYTES, STORAGE_STATEMENT_COUNT
 from hypercache.slots import slot_of
 from hypercache.storage_tier.backends import postgres_statements as sql
-from hypercache.storage_tier.backends.chunks import IN_PARTS, cut, is_long, joined
+from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.postgres_session import Session
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.backends.urls import server_url
@@ -118,7 +118,7 @@ class PostgresEngine:
         rows: list[_Row] = []
         size = 0
         for record in records:
-            if self._has_chunk_table and is_long(record):
+            if self._has_chunk_table and needs_chunking(record):
                 self._writing.run(partial(self._write_chunked, record))
                 continue
             rows.append(_row(record))
@@ -136,11 +136,11 @@ class PostgresEngine:
         return written
 
     def _write_chunked(self, record: StoredRecord) -> None:
-        row = _row(replace(record, value=IN_PARTS))
+        row = _row(replace(record, value=CHUNKED))
         store, slot, name = _primary_key(row)
         with self._writing.transaction():
             if self._write_rows([row]):
-                for number, chunk in enumerate(cut(record.value or b"")):
+                for number, chunk in enumerate(split_chunks(record.value or b"")):
                     self._writing.execute(sql.WRITE_PART, store, slot, name, stamp_bytes(record.stamp), number, chunk)
 
     def set_floor(self, store: str, stamp: int) -> None:
@@ -220,7 +220,7 @@ class PostgresEngine:
         if longer:
             found |= self._read_longer(store, longer)
         for key, record in found.items():
-            if type(record.value) is Encoded and record.value == IN_PARTS:
+            if type(record.value) is Encoded and record.value == CHUNKED:
                 found[key] = self._read_chunked(record)
         return found
 
@@ -236,7 +236,7 @@ class PostgresEngine:
         chunks: list[bytes] = []
         while found := self._reading.execute(sql.READ_PARTS, *place, len(chunks), _READ_AT_ONCE_COUNT).fetchall():
             chunks += [chunk for (chunk,) in found]
-        value = joined(chunks)
+        value = join_chunks(chunks)
         if value is None:
             # A retry will find the new value.
             raise BackendUnavailableError(

@@ -73,7 +73,7 @@ class Session:
 
     def execute(self, query: str, *parameters: Any) -> Any:
         """Execute one statement and return its cursor. Call this only inside `run`."""
-        with self._watchdog.over(self._connection):
+        with self._watchdog.watch(self._connection):
             return self._connection.execute(query, parameters or None, binary=True)
 
     @contextmanager
@@ -116,7 +116,7 @@ class Session:
         now = time.monotonic()
         if now >= self._checked_at + _CHECKED_SECONDS:
             if self.execute("SHOW transaction_read_only").fetchone() != ("off",):
-                raise psycopg.errors.ReadOnlySqlTransaction("the server takes no writes any more")
+                raise psycopg.errors.ReadOnlySqlTransaction("the server has become read-only")
             self._checked_at = now
         return work()
 
@@ -175,10 +175,10 @@ class _Watchdog:
         self.ended = False
 
     @contextmanager
-    def over(self, connection: Any) -> Iterator[None]:
+    def watch(self, connection: Any) -> Iterator[None]:
         """Apply the timeout to the enclosed statement."""
         if self._thread is None:
-            self._thread = threading.Thread(target=self._look, name="postgres-watch", daemon=True)
+            self._thread = threading.Thread(target=self._monitor, name="postgres-watch", daemon=True)
             self._thread.start()
         self._running = (time.monotonic() + self._seconds, connection)
         self._begun.set()
@@ -194,7 +194,7 @@ class _Watchdog:
         self._stopped = True
         self._begun.set()
 
-    def _look(self) -> None:
+    def _monitor(self) -> None:
         while not self._stopped:
             self._begun.wait()
             self._begun.clear()

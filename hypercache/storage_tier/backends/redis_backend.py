@@ -19,7 +19,7 @@ from hypercache.interfaces import IStorageBackendFactory
 from hypercache.limits import STORAGE_PART_BYTES, STORAGE_SCRIPT_COUNT, STORAGE_SCRIPT_MAX_BYTES, STORAGE_STATEMENT_BYTES
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier.backends import redis_scripts as lua
-from hypercache.storage_tier.backends.chunks import IN_PARTS, cut, is_long, joined
+from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.backends.urls import server_url
 from hypercache.storage_tier.records import STAMP_BYTES, StoredRecord, pack, stamp_bytes, unpack
@@ -113,11 +113,11 @@ class RedisEngine:
             with self._translate_errors():
                 self._client.sadd(_STORES, store.encode())
             self._known_stores.add(store)
-        short = [record for record in records if not is_long(record)]
+        short = [record for record in records if not needs_chunking(record)]
         if short:
             self._pipelined([("EVAL", lua.WRITE, len(keys), *keys, *arguments) for keys, arguments in self._scripts(short)])
         for record in records:
-            if is_long(record):
+            if needs_chunking(record):
                 self._write_chunked(record)
 
     def _write_chunked(self, record: StoredRecord) -> None:
@@ -126,9 +126,9 @@ class RedisEngine:
         name, parts = _record_name(record.store, slot, record.key), _chunks_name(record.store, slot, record.key)
         upload = b"hcu%b%b" % (parts[3:], stamp)
         self._pipelined([("DEL", upload), ("HSET", upload, _STAMP, stamp), ("PEXPIRE", upload, _UPLOAD_MS)])
-        for number, chunk in enumerate(cut(record.value or b"")):
+        for number, chunk in enumerate(split_chunks(record.value or b"")):
             self._pipelined([("HSET", upload, number, chunk)])
-        data = pack(replace(record, value=IN_PARTS))
+        data = pack(replace(record, value=CHUNKED))
         due = min(record.due_ms, _LATEST_EXPIRY_MS)
         keys = name, _index_name(record.store, slot), parts, upload
         self._pipelined([("EVAL", lua.WRITE_LONG, len(keys), *keys, data, record.key, due, self._expiry_of(record))])
@@ -234,11 +234,11 @@ class RedisEngine:
 
     def _with_full_value(self, record: StoredRecord | None) -> StoredRecord | None:
         """Return the record, with its value reassembled if it is chunked."""
-        if record is None or type(record.value) is not Encoded or record.value != IN_PARTS:
+        if record is None or type(record.value) is not Encoded or record.value != CHUNKED:
             return record
         name = _chunks_name(record.store, slot_of(record.key), record.key)
         parts: list[bytes] = []
-        while (value := joined(parts)) is None:
+        while (value := join_chunks(parts)) is None:
             numbers = range(len(parts), len(parts) + _PARTS_AT_ONCE_COUNT)
             ((stamp, *found),) = self._pipelined([("HMGET", name, _STAMP, *numbers)])
             if stamp != stamp_bytes(record.stamp) or found[0] is None:

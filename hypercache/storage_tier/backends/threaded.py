@@ -39,7 +39,7 @@ class ThreadedBackend:
         self._writer: JournalThread | None = None
         self._reader: JournalThread | None = None
         # Writes submitted while a write is in progress.
-        self._gathered: list[tuple[Sequence[StoredRecord], Deferred[None]]] = []
+        self._buffered: list[tuple[Sequence[StoredRecord], Deferred[None]]] = []
         self._writing = False
         # Reads submitted while a read is in progress.
         self._pending_reads: deque[_PendingRead] = deque()
@@ -78,11 +78,11 @@ class ThreadedBackend:
         if self._writer is None:
             return fail(_not_open(self.name))
         if self.waiting_count >= STORAGE_WRITES_MAX_COUNT or self._waiting_bytes >= STORAGE_WRITES_MAX_BYTES:
-            return fail(BackendUnavailableError(f"{self.waiting_count} records wait for {self.name} already"))
+            return fail(BackendUnavailableError(f"{self.waiting_count} records are already waiting for {self.name}"))
         done: Deferred[None] = Deferred()
         self.waiting_count += len(records)
         self._waiting_bytes += _bytes_of(records)
-        self._gathered.append((records, done))
+        self._buffered.append((records, done))
         if not self._writing:
             self._start_write(self._writer)
         return done
@@ -92,7 +92,7 @@ class ThreadedBackend:
         if self._reader is None:
             return fail(_not_open(self.name))
         if self._pending_read_keys >= STORAGE_FETCHES_MAX_COUNT:
-            return fail(BackendUnavailableError(f"{self._pending_read_keys} keys are to be read from {self.name} already"))
+            return fail(BackendUnavailableError(f"{self._pending_read_keys} keys are already waiting to be read from {self.name}"))
         done: Deferred[list[StoredRecord | None]] = Deferred()
         self._pending_read_keys += len(keys)
         self._pending_reads.append((store, keys, done))
@@ -127,7 +127,7 @@ class ThreadedBackend:
             return fail(_not_open(self.name))
         done: Deferred[Any] = Deferred()
         try:
-            thread.run(work, partial(_tell, done))
+            thread.run(work, partial(_fire, done))
         except BusyError as error:
             return fail(BackendUnavailableError(f"{self.name}: {error}"))
         return done
@@ -149,9 +149,9 @@ class ThreadedBackend:
 
     def _read_batch(self, reader: JournalThread, reads: list[_PendingRead]) -> None:
         keys = [key for _, batch_keys, _ in reads for key in batch_keys]
-        self._run(reader, partial(self._engine.read, reads[0][0], keys)).addBoth(self._answer, reader, reads)
+        self._run(reader, partial(self._engine.read, reads[0][0], keys)).addBoth(self._on_read, reader, reads)
 
-    def _answer(self, result: Any, reader: JournalThread, reads: list[_PendingRead]) -> None:
+    def _on_read(self, result: Any, reader: JournalThread, reads: list[_PendingRead]) -> None:
         if isinstance(result, Failure) and len(reads) > 1 and not _is_retryable(result) and self._reader is not None:
             # A single read may have caused the failure: retry each one separately.
             for each in reads:
@@ -170,7 +170,7 @@ class ThreadedBackend:
             offset += len(keys)
 
     def _start_write(self, writer: JournalThread) -> None:
-        batches, self._gathered = self._gathered, []
+        batches, self._buffered = self._buffered, []
         self._writing = True
         records = latest(record for batch, _ in batches for record in batch)
         work = partial(self._engine.write, records) if records else lambda: None
@@ -181,15 +181,15 @@ class ThreadedBackend:
         if failed and len(batches) > 1 and not _is_retryable(result):
             # A single batch may have caused the failure: retry each one separately.
             for batch, done in batches:
-                self._run(writer, partial(self._engine.write, latest(batch))).addBoth(self._settle, batch, done)
+                self._run(writer, partial(self._engine.write, latest(batch))).addBoth(self._complete_write, batch, done)
         else:
             for batch, done in batches:
-                self._settle(result, batch, done)
+                self._complete_write(result, batch, done)
         self._writing = False
-        if self._gathered:
+        if self._buffered:
             self._start_write(writer)
 
-    def _settle(self, result: Any, batch: Sequence[StoredRecord], done: Deferred[None]) -> None:
+    def _complete_write(self, result: Any, batch: Sequence[StoredRecord], done: Deferred[None]) -> None:
         self.waiting_count -= len(batch)
         self._waiting_bytes -= _bytes_of(batch)
         if isinstance(result, Failure):
@@ -203,7 +203,7 @@ class ThreadedBackend:
             return self._run(writer, self._engine.close)
         # Close the engine after the current write and the pending ones.
         last: Deferred[None] = Deferred()
-        self._gathered.append(((), last))
+        self._buffered.append(((), last))
         last.addErrback(lambda _: None)
         return last.addCallback(lambda _: self._run(writer, self._engine.close))
 
@@ -220,7 +220,7 @@ class ThreadedBackend:
         return result
 
 
-def _tell(done: Deferred[Any], result: Any, error: BaseException | None) -> None:
+def _fire(done: Deferred[Any], result: Any, error: BaseException | None) -> None:
     if error is None:
         done.callback(result)
     else:

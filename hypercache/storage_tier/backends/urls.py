@@ -31,7 +31,7 @@ def server_url(url: str, schemes: Iterable[str], example: str) -> str:
         _ = "," in parts.netloc or parts.port
     except ValueError:
         raise ConfigurationError(
-            f"storage.url has no port where one should be; write {example}, and escape what a password has of @ : / ? # (%23 is #)"
+            f"storage.url has an invalid port; write {example}, and escape @ : / ? # in the password (%23 is #)"
         ) from None
     return normalized
 

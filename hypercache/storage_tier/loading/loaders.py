@@ -30,5 +30,5 @@ def loader_named(settings: Settings, factories: Mapping[str, Any], reactor: Any)
     try:
         verifyObject(ILoader, loader)
     except Invalid as error:
-        raise PluginError(f"what the plug-in {name} makes is no ILoader: {' '.join(str(error).split())}") from None
+        raise PluginError(f"the plug-in {name} did not return an ILoader: {' '.join(str(error).split())}") from None
     return loader

@@ -10,14 +10,14 @@ from hypercache.resp.table import Command, Needs
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    class Peeking(Protocol):
+    class PeekableStore(Protocol):
         """The subset of `hypercache.store.Store` that this module uses."""
 
         def peek(self, key: bytes) -> bytes | None:
             """Return the value of a live key, or None, without counting an access."""
 
 
-def missing_keys(store: Peeking, entries: Sequence[Command], requests: Sequence[list[bytes]], least: Needs) -> list[bytes]:
+def missing_keys(store: PeekableStore, entries: Sequence[Command], requests: Sequence[list[bytes]], least: Needs) -> list[bytes]:
     """Return the distinct keys that the commands need and the store lacks.
 
     Only commands that need at least ``least`` count: a source that only provides values cannot decide whether a key exists.

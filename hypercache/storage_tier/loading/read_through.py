@@ -32,7 +32,7 @@ from hypercache.resp.placement import key_places
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.missing import missing_keys
-from hypercache.storage_tier.loading.sources import InTurn
+from hypercache.storage_tier.loading.sources import SourceChain
 from hypercache.store.freshness import is_refresh_due
 
 if TYPE_CHECKING:
@@ -63,12 +63,12 @@ class _Load(msgspec.Struct, eq=False):
     key: bytes
     waiters: list[Waiter]  # called when the load ends
     stamp: int = 0  # stamp of the record being refreshed; 0 for a miss
-    spoiled: bool = False  # whether the key was deleted since the origin was called
-    asked: int = 0  # number of calls to the origin
+    invalidated: bool = False  # whether the key was deleted since the origin was called
+    attempts: int = 0  # number of calls to the origin
     since: float = 0.0  # reactor time of the last call
     call: Deferred[Any] | None = None  # the pending call
     timer: Any = None  # the timeout
-    over: bool = False
+    finished: bool = False
 
 
 class _Freshness(msgspec.Struct, gc=False):
@@ -135,7 +135,7 @@ class Loading:
         self._wall = wall
         self._random = rng.random
         self._changed = changed  # called after a write outside a client request
-        self._outage = Outage(_log, clock, "the origin gives no answer", "the origin answers again")
+        self._outage = Outage(_log, clock, "the origin is failing", "the origin has recovered")
         self._loads: dict[Name, _Load] = {}
         self._queue: deque[_Load] = deque()
         self._running = 0
@@ -151,7 +151,7 @@ class Loading:
         for name in self._settings.stores:
             store = self._keyspace.by_name(name, create=True)
             if store is not None:
-                store.source = self if store.source is None else InTurn(store.source, self)
+                store.source = self if store.source is None else SourceChain(store.source, self)
 
     def prepare(self, store: Store, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Waiter) -> bool:
         """Load the missing keys that the commands will read. See `hypercache.resp.contracts.Source`."""
@@ -179,7 +179,7 @@ class Loading:
     def stop(self) -> None:
         """Fail all pending loads and close the loader."""
         for load in [*self._queue, *self._loads.values()]:
-            if not load.over:
+            if not load.finished:
                 self._end(load, "LOADERR the node is shutting down")
         self._loader.close()
 
@@ -207,7 +207,7 @@ class Loading:
             self._freshness.pop(name, None)
             load = self._loads.get(name)
             if load is not None:
-                load.spoiled = True
+                load.invalidated = True
 
     def _is_absent(self, store: Store, key: bytes) -> bool:
         until = self._absent.get((store.name, key))
@@ -283,25 +283,25 @@ class Loading:
 
     def _call_loader(self, load: _Load) -> None:
         self.loads += 1
-        load.asked += 1
-        load.spoiled = False
+        load.attempts += 1
+        load.invalidated = False
         load.since = self._clock.seconds()
         load.call = call = maybeDeferred(self._loader.load, load.store.name, load.key)
         call.addCallbacks(partial(self._on_result, load), partial(self._on_error, load))
         call.addErrback(self._on_internal_error, load)
 
     def _on_result(self, load: _Load, found: Any) -> None:
-        if load.over:
+        if load.finished:
             self._finished()
-        elif load.spoiled and load.asked < _RELOADS_MAX_COUNT:
+        elif load.invalidated and load.attempts < _RELOADS_MAX_COUNT:
             self._call_loader(load)
         else:
             self._outage.worked()
-            self._end(load, self._keep(load, found))
+            self._end(load, self._store_result(load, found))
             self._finished()
 
     def _on_error(self, load: _Load, failure: Any) -> None:
-        if not load.over:
+        if not load.finished:
             self.failures += 1
             reason = f"{failure.type.__name__}: {failure.getErrorMessage()}"
             self._outage.failed(f"for a key of {load.store.name}: {reason}", LogLevel.error)
@@ -311,8 +311,8 @@ class Loading:
 
     def _on_internal_error(self, failure: Any, load: _Load) -> None:
         """Recover from an exception in this class or in a waiter."""
-        _log.failure("a loaded key could not be kept", failure)
-        if not load.over:
+        _log.failure("cannot store a loaded key", failure)
+        if not load.finished:
             self._end(load, "LOADERR the value could not be kept")
         self._finished()
 
@@ -320,18 +320,18 @@ class Loading:
         load.timer = None
         self.timeouts += 1
         late = f"within {self._settings.timeout:g} seconds"
-        self._outage.failed(f"none came {late}", LogLevel.error)
+        self._outage.failed(f"no response {late}", LogLevel.error)
         self._end(load, f"LOADERR the origin gave no answer {late}")
 
     def _end(self, load: _Load, error: str | None) -> None:
         """Notify all waiters. A call that is still running is cancelled and its result discarded."""
-        load.over = True
+        load.finished = True
         del self._loads[load.store.name, load.key]
         if load.timer is not None:
             load.timer.cancel()
             load.timer = None
         call = load.call
-        if not load.asked:
+        if not load.attempts:
             if load in self._queue:
                 self._queue.remove(load)
         elif call is not None and not call.called:
@@ -345,7 +345,7 @@ class Loading:
         self._running -= 1
         self._start_queued()
 
-    def _keep(self, load: _Load, found: Any) -> str | None:
+    def _store_result(self, load: _Load, found: Any) -> str | None:
         """Store the loader's result. Return an error reply if that fails."""
         store, key, name = load.store, load.key, (load.store.name, load.key)
         if store.level == QUORUM and not _may_write(store, key):

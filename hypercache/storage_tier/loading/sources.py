@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 
-class InTurn:
+class SourceChain:
     """Tries one source, then a second one for the keys that are still missing."""
 
     __slots__ = ("_first", "_second")

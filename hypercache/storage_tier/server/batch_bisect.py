@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from hypercache.storage_tier.records import MS_SHIFT, StoredRecord
 
-OWN_STORE: Final = "hypercache tier"
+METADATA_STORE: Final = "hypercache tier"
 """Backend store for a storage node's own metadata. The name is not valid for a client's store."""
 
 Write = Callable[[], Awaitable[object]]
 
 
-class Singling:
+class BatchBisector:
     """Writes to a backend, and distinguishes rejected records from an outage."""
 
     def __init__(self, backend: Any, *, node_id: int, wall: Callable[[], float]) -> None:
@@ -55,4 +55,4 @@ class Singling:
     async def _probe(self) -> None:
         """Write a trivial record, which can only fail if the whole backend is failing."""
         stamp = int(self._wall() * 1000) << MS_SHIFT
-        await self._backend.write([StoredRecord(OWN_STORE, self._key, b"", 0, stamp)])
+        await self._backend.write([StoredRecord(METADATA_STORE, self._key, b"", 0, stamp)])

@@ -28,7 +28,7 @@ from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import OK, array, bulk, error, nil
 from hypercache.slots import SLOTS
 from hypercache.storage_tier.records import HEAD_BYTES, MS_SHIFT, StoredRecord, head_of, stamp_bytes
-from hypercache.storage_tier.server.batch_bisect import OWN_STORE
+from hypercache.storage_tier.server.batch_bisect import METADATA_STORE
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import Command, CommandReply, GenericError
 
@@ -54,7 +54,7 @@ TOO_LARGE: Final = "TOOLARGE the answer fits no frame: ask for less"
 _FRAME_ROOM_BYTES: Final = 1024
 _SINCE_BYTES: Final = 8
 
-AWAY: Final = "TRYAGAIN the storage backend cannot be read now"
+UNAVAILABLE: Final = "TRYAGAIN the storage backend cannot be read now"
 """Error reply that makes the requester retry later."""
 
 
@@ -82,11 +82,11 @@ class Serving:
         parser = RequestParser()
         requests = list(parser.take(message.commands))
         if parser.fault is not None or parser.buffered_bytes:
-            return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "these are no commands")
+            return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "malformed commands")
         store = message.store or _DEFAULT_STORE
         # The link recognizes an asynchronous response by the exact type Deferred, so do not return a subclass.
         reply: Deferred[CommandReply] = Deferred()
-        replies_ready = gatherResults([self._answer(store, request) for request in requests], consumeErrors=True)
+        replies_ready = gatherResults([self._execute(store, request) for request in requests], consumeErrors=True)
         # A request for one record cannot be split, so its reply may exceed a frame.
         max_size = TRANSFER_MAX_BYTES if len(requests) == 1 and _is_single_record(requests[0]) else self._max_frame
         replies_ready.addCallback(self._join_replies, max_size).addCallbacks(reply.callback, reply.errback)
@@ -98,7 +98,7 @@ class Serving:
             joined = error(TOO_LARGE) * len(replies)
         return CommandReply(joined)
 
-    def _answer(self, store: str, request: list[bytes]) -> Deferred[bytes]:
+    def _execute(self, store: str, request: list[bytes]) -> Deferred[bytes]:
         reading = _HANDLERS.get(request[0].upper())
         if reading is None:
             return succeed(error(f"ERR a storage node runs no {request[0][:64].decode(errors='replace')}"))
@@ -115,10 +115,10 @@ class Serving:
     def _on_failure(self, failure: Any) -> bytes:
         cause = failure.value
         if not isinstance(cause, BackendError):
-            _log.failure("what the backend has told could not be taken", failure)
+            _log.failure("cannot process the backend's result", failure)
         elif cause.retryable:
             self._outage.failed(cause)
-            return error(AWAY)
+            return error(UNAVAILABLE)
         else:
             self._outage.failed(cause, LogLevel.error)
         return error("ERR the storage backend refuses")
@@ -196,12 +196,12 @@ class Serving:
                 return None
             return record.stamp, record.value[_SINCE_BYTES:]
 
-        reading: Deferred[Any] = self._backend.read(OWN_STORE, [self._filled_key])
+        reading: Deferred[Any] = self._backend.read(METADATA_STORE, [self._filled_key])
         return reading.addCallback(decode)
 
     @inlineCallbacks
     def _mark_filled(self, since: int, slots: bytes) -> Generator[Any, Any, bytes]:
-        (record,) = yield self._backend.read(OWN_STORE, [self._filled_key])
+        (record,) = yield self._backend.read(METADATA_STORE, [self._filled_key])
         head, before, stamp = since.to_bytes(_SINCE_BYTES, "big"), 0, 0
         if record is not None and record.value is not None:
             stamp = record.stamp + 1
@@ -209,7 +209,7 @@ class Serving:
                 before = int.from_bytes(record.value[_SINCE_BYTES:], "big")
         value = head + (before | int.from_bytes(slots, "big")).to_bytes(SLOTS // 8, "big")
         stamp = max(stamp, int(self._wall() * 1000) << MS_SHIFT)
-        yield self._backend.write([StoredRecord(OWN_STORE, self._filled_key, value, 0, stamp)])
+        yield self._backend.write([StoredRecord(METADATA_STORE, self._filled_key, value, 0, stamp)])
         return OK
 
     def _floor(self, store: str, arguments: list[bytes]) -> Deferred[bytes]:

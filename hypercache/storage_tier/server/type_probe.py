@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from hypercache.errors import BackendError
 from hypercache.storage_tier.records import MS_SHIFT, StoredRecord
-from hypercache.storage_tier.server.batch_bisect import OWN_STORE, Singling
+from hypercache.storage_tier.server.batch_bisect import METADATA_STORE, BatchBisector
 from hypercache.values import encoded
 from hypercache.values.hashes import Hash
 
@@ -21,9 +21,9 @@ async def holds_typed_values(backend: Any, node_id: int, now_seconds: float) -> 
     """
     now_ms = int(now_seconds * 1000)
     value = encoded(Hash([(b"field", b"value")]))
-    probe = StoredRecord(OWN_STORE, b"types:%016x" % node_id, value, now_ms + _PROBE_TTL_MS, now_ms << MS_SHIFT)
+    probe = StoredRecord(METADATA_STORE, b"types:%016x" % node_id, value, now_ms + _PROBE_TTL_MS, now_ms << MS_SHIFT)
     try:
-        if await Singling(backend, node_id=node_id, wall=lambda: now_seconds).write([probe]):
+        if await BatchBisector(backend, node_id=node_id, wall=lambda: now_seconds).write([probe]):
             return False
         (found,) = await backend.read(probe.store, [probe.key])
     except Exception as error:

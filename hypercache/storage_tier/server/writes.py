@@ -17,7 +17,7 @@ from hypercache.interfaces import IReplicator
 from hypercache.limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.net.outage_log import Outage
 from hypercache.storage_tier.records import StoredRecord
-from hypercache.storage_tier.server.batch_bisect import Singling
+from hypercache.storage_tier.server.batch_bisect import BatchBisector
 from hypercache.wire import ErrorCode, Extension, Operation, Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
@@ -34,7 +34,7 @@ _APPLY: Final = int(Operation.APPLY)
 
 Answer = Deferred["ReplicateResponse"]
 
-ALONE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_LARGE)
+REJECTED_SINGLE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_LARGE)
 """Response that rejects a single change; the following ones may still be accepted."""
 
 
@@ -47,17 +47,15 @@ class Intake:
     """
 
     def __init__(self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: Any) -> None:
-        self._backend = Singling(backend, node_id=node_id, wall=wall)
+        self._backend = BatchBisector(backend, node_id=node_id, wall=wall)
         self._batch = batch  # record count that triggers a write before the socket read ends
         self._skew_max_ms = skew_max_ms
         self.strings_only = False  # the backend would return other values as strings
-        self._gathered: list[tuple[StoredRecord, Answer]] = []
+        self._buffered: list[tuple[StoredRecord, Answer]] = []
         self._pending_bytes = 0
         self._in_flight: set[Deferred[Any]] = set()
-        self._outage = Outage(_log, clock, "the backend does not take what is written", "the backend takes what is written again")
-        self._rejections = Outage(
-            _log, clock, "the backend refuses a record, and takes others", "the backend refuses no record any more"
-        )
+        self._outage = Outage(_log, clock, "the backend is not accepting writes", "the backend is accepting writes again")
+        self._rejections = Outage(_log, clock, "the backend rejected a record", "the backend no longer rejects records")
         # Counters. `put_off`: changes answered with "retry later"; `refused`: changes that the backend rejected individually;
         # `skewed`: stamps too far in the future.
         self.records = self.put_off = self.refused = self.skewed = 0
@@ -74,7 +72,7 @@ class Intake:
             return NOT_A_MEMBER
         if extension is None or not extension.stamp:
             # A change without a stamp cannot be ordered.
-            return ALONE
+            return REJECTED_SINGLE
         stamp = extension.stamp
         if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
             self.skewed += 1
@@ -83,7 +81,7 @@ class Intake:
         store = message.store or _DEFAULT_STORE
         if operation in SETS:
             if self.strings_only and operation != Operation.SET:
-                return self._refuse(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
+                return self._on_rejection(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
             deadline = deadline_of(message.ttl, stamp)
             return self._enqueue(StoredRecord(store, message.key, value_set(message), deadline, stamp))
         if operation == _DELETE:
@@ -96,13 +94,13 @@ class Intake:
             return RETRY_LATER
         if operation == _APPLY and message.value == FLUSH_COMMAND:
             return self._raise_floor(store, stamp)
-        return ALONE
+        return REJECTED_SINGLE
 
     def poke(self) -> None:
         """Write the changes collected from the last socket read."""
-        if self._gathered:
-            pending, self._gathered, self._pending_bytes = self._gathered, [], 0
-            self._follow(self._write(pending))
+        if self._buffered:
+            pending, self._buffered, self._pending_bytes = self._buffered, [], 0
+            self._track(self._write(pending))
 
     look = poke
     """Called by links after each read."""
@@ -128,9 +126,9 @@ class Intake:
 
     def _enqueue(self, record: StoredRecord) -> Answer:
         ack: Answer = Deferred()
-        self._gathered.append((record, ack))
+        self._buffered.append((record, ack))
         self._pending_bytes += len(record.value) if record.value is not None else 0
-        if len(self._gathered) >= self._batch or self._pending_bytes >= STORAGE_BATCH_MAX_BYTES:
+        if len(self._buffered) >= self._batch or self._pending_bytes >= STORAGE_BATCH_MAX_BYTES:
             self.poke()
         return ack
 
@@ -138,7 +136,7 @@ class Intake:
         # Write the changes that preceded the flush first.
         self.poke()
         ack: Answer = Deferred()
-        self._follow(self._write_floor(store, stamp, ack))
+        self._track(self._write_floor(store, stamp, ack))
         return ack
 
     async def _write(self, pending: list[tuple[StoredRecord, Answer]]) -> None:
@@ -146,7 +144,7 @@ class Intake:
             refused = await self._backend.write([record for record, _ in pending])
         except Exception as error:  # noqa: BLE001 - the senders need a response whatever the error is
             self.put_off += len(pending)
-            response = self._put_off(error)
+            response = self._on_outage(error)
             for _, ack in pending:
                 ack.callback(response)
             return
@@ -154,7 +152,7 @@ class Intake:
         self.records += len(pending) - len(refused)
         for index, (record, ack) in enumerate(pending):
             if index in refused:
-                ack.callback(self._refuse(f"{record.key[:64]!r} in {record.store}", refused[index]))
+                ack.callback(self._on_rejection(f"{record.key[:64]!r} in {record.store}", refused[index]))
             else:
                 ack.callback(DONE)
 
@@ -162,26 +160,26 @@ class Intake:
         try:
             rejection = await self._backend.set_floor(store, stamp)
         except Exception as error:  # noqa: BLE001 - as above
-            ack.callback(self._put_off(error))
+            ack.callback(self._on_outage(error))
             return
-        ack.callback(DONE if rejection is None else self._refuse(f"the flush of {store}", rejection))
+        ack.callback(DONE if rejection is None else self._on_rejection(f"the flush of {store}", rejection))
 
-    def _follow(self, work: Coroutine[Any, Any, None]) -> None:
+    def _track(self, work: Coroutine[Any, Any, None]) -> None:
         in_flight = ensureDeferred(work)
         self._in_flight.add(in_flight)
         in_flight.addBoth(lambda _: self._in_flight.discard(in_flight))
 
-    def _put_off(self, error: Exception) -> ReplicateResponse:
+    def _on_outage(self, error: Exception) -> ReplicateResponse:
         """Record a backend outage, and return the response for the affected changes."""
         retryable = isinstance(error, BackendError) and error.retryable
         self._outage.failed(error, LogLevel.warn if retryable else LogLevel.error)
         return RETRY_LATER if retryable else REFUSED
 
-    def _refuse(self, what: str, error: Exception) -> ReplicateResponse:
+    def _on_rejection(self, what: str, error: Exception) -> ReplicateResponse:
         """Record the rejection of a single change, and return the response for it."""
         self.refused += 1
         self._rejections.failed(f"{what}: {error}", LogLevel.error)
-        return ALONE
+        return REJECTED_SINGLE
 
 
 def _observe(work: Deferred[Any]) -> Deferred[Any]:

@@ -36,7 +36,7 @@ class BackPressure:
             return True
         if self._queue.full or self._queue.failing:
             return False
-        return not (entry.denies_oom and (self._keyspace.maxmemory or store.maxmemory) and self.is_held_up(store))
+        return not (entry.denies_oom and (self._keyspace.maxmemory or store.maxmemory) and self.is_waiting_for_tier(store))
 
     def wait(self, store: Store, entry: Command, size: int, until: float, done: Done, *, fetches: bool) -> None:
         """Call ``done`` when a blocked command may run or has failed. Writes fail at once while the queue's disk is failing."""
@@ -45,18 +45,18 @@ class BackPressure:
             return
 
         def has_room() -> bool:
-            return self.admits(store, entry) and not (fetches and self.is_held_up(store))
+            return self.admits(store, entry) and not (fetches and self.is_waiting_for_tier(store))
 
         # Queue the changes of the preceding commands now, although their batch has not finished.
         self._queue.catch_up()
-        if fetches and not self.is_held_up(store):
+        if fetches and not self.is_waiting_for_tier(store):
             # Either memory is available now, or waiting would never free any.
             self._queue.later(done, None if self._keyspace.has_room(store) else NO_ROOM)
             return
         self._queue.room.wait(has_room, done, size=size, until=until)
-        self._queue.hurry()
+        self._queue.flush_large_values()
 
-    def is_held_up(self, store: Store) -> bool:
+    def is_waiting_for_tier(self, store: Store) -> bool:
         """Return whether memory is full and records become evictable once the storage tier acknowledges them."""
         if self._keyspace.has_room(store) or not store.policy.evicts:
             return False

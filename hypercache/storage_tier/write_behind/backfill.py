@@ -85,14 +85,14 @@ class Filling:
     ) -> None:
         self._keyspace = keyspace
         self._queue = queue
-        self._reading = reading
+        self._read_through = reading
         self._asking = asking
         self._members = members
         self._link_to = link_to
         self._queue_max = queue_max
         self._pace = Pace(rate, clock.seconds())
         self._clock = clock
-        fails, works = "storage nodes cannot be compared with what is here", "storage nodes can be compared again"
+        fails, works = "backfill of storage nodes is failing", "backfill of storage nodes has resumed"
         self._outage = Outage(_log, clock, fails, works)
         self._nodes: dict[int, _StorageNode] = {}
         # The slots that this node served at the last check: by store, and their union.
@@ -100,10 +100,10 @@ class Filling:
         self._served: frozenset[int] = frozenset()
         self._backings: dict[str, StoreBacking] = {}
         # Incremented whenever slot ownership changes.
-        self._turn = 0
+        self._generation = 0
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
-        reading.is_whole, reading.is_settled = self.is_whole, self.is_settled
+        reading.is_complete, reading.is_settled = self.is_complete, self.is_settled
 
     def back(self, store: Store) -> None:
         """Attach a `StoreBacking` to a store."""
@@ -126,7 +126,7 @@ class Filling:
         """The number of served slots not known to be complete, summed over all storage nodes."""
         return sum(len(node.lacking if node.known else self._served) for node in self._nodes.values())
 
-    def is_whole(self, node_id: int, slot: int) -> bool:
+    def is_complete(self, node_id: int, slot: int) -> bool:
         """Return whether a storage node is known to have a complete copy of a slot."""
         node = self._nodes.get(node_id)
         return node is not None and bool(node.filled[slot])
@@ -164,7 +164,7 @@ class Filling:
                     settled[slot] = 1
                     empty.setdefault(store.name, []).append(slot)
         if changed:
-            self._turn += 1
+            self._generation += 1
             served = 0
             for owned in self._owned.values():
                 served |= int.from_bytes(owned)
@@ -199,7 +199,7 @@ class Filling:
         if result.check(RequestError, BackendError):
             self._outage.failed(result.getErrorMessage(), LogLevel.debug)
         else:
-            _log.failure("a storage node could not be filled", result)
+            _log.failure("backfill of a storage node failed", result)
 
     async def _sync(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
         """Backfill one storage node as far as is currently possible."""
@@ -215,18 +215,18 @@ class Filling:
             slot_batch = batch(due, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_COMPARED_COUNT, self._count_in)
             if not slot_batch:
                 break
-            generation = self._turn
+            generation = self._generation
             lacking = [slot for slot in slot_batch if slot in node.lacking] if can_complete else []
             for store in self._stores():
                 await self._compare_own(link, store, slot_batch)
                 for other_id in self._nodes.keys() - {node_id} if lacking else ():
                     await self._compare_with(link, self._link_to(other_id), store, lacking)
-            await self._queue.brought(node_id)
+            await self._queue.when_delivered(node_id)
             if lacking:
-                await self._asking.tell_filled(link, node.since, _bitmap(lacking))
+                await self._asking.mark_filled(link, node.since, _bitmap(lacking))
             for slot in lacking:
                 node.filled[slot] = 1
-            if generation != self._turn:
+            if generation != self._generation:
                 # Ownership changed meanwhile, so compare these slots again.
                 continue
             node.lacking.difference_update(lacking)
@@ -263,7 +263,7 @@ class Filling:
                 self._add(records[key])
             newer = later({key: theirs[key] for key in ours}, ours)
             if newer:
-                await self._reading.fetch(store, newer)
+                await self._read_through.fetch(store, newer)
             await self._pause()
 
     async def _compare_with(self, link: PeerLink, other: PeerLink | None, store: Store, slots: list[int]) -> None:

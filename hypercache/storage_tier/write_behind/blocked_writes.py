@@ -68,7 +68,7 @@ class Room:
         elif self._is_stalled(now):
             error = self._stalled_error()
         elif self._waiting and (len(self._waiting) >= STORAGE_WAITING_MAX_COUNT or self._bytes + size > STORAGE_WAITING_MAX_BYTES):
-            error = "OOM too much waits already for the storage tier to take something"
+            error = "OOM too many commands are waiting for the storage tier"
         if error is not None:
             self._clock.callLater(0, done, error)
             return

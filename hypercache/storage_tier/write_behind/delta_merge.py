@@ -9,7 +9,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import BackendRefusedError
 from hypercache.raft_stores.command_replay import Replayer
-from hypercache.storage_tier.write_behind.queue import Kind, Queued
+from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 from hypercache.values import decoded, encoded
 
 if TYPE_CHECKING:
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-def folded(changes: Sequence[Queued]) -> StoredRecord:
+def merge_deltas(changes: Sequence[QueuedChange]) -> StoredRecord:
     """Apply one key's queued changes in order and return the resulting record.
 
     Raises BackendRefusedError if there is a gap between them or a command cannot be replayed.
     """
     first, *deltas = changes
     key, stamp = first.record.key, first.record.stamp
-    error = BackendRefusedError(f"what has changed of the key {key[:64]!r} in {first.record.store} cannot be made whole")
-    if first.kind is Kind.STEPS:
+    error = BackendRefusedError(f"cannot apply the queued deltas of the key {key[:64]!r} in {first.record.store}")
+    if first.kind is Kind.DELTA:
         raise error
     if not deltas:
         return first.record
@@ -46,4 +46,4 @@ def folded(changes: Sequence[Queued]) -> StoredRecord:
 
 
 def _report(command: str, failure: Exception) -> None:
-    _log.error("{command} of the queue for the storage tier does not run: {failure}", command=command, failure=failure)
+    _log.error("cannot replay {command} from the write-behind queue: {failure}", command=command, failure=failure)

@@ -19,7 +19,7 @@ from hypercache.limits import (
 )
 from hypercache.resp.replies import bulks
 from hypercache.storage_tier.records import StoredRecord
-from hypercache.storage_tier.write_behind.queue import Kind, Queued
+from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,7 @@ class _LargeValue(msgspec.Struct):
     size: int = 0  # approximate total size of its queued deltas, in bytes
 
 
-class LongValues:
+class LargeValues:
     """Chooses between a delta and a full record for each change, and schedules the full writes."""
 
     def __init__(self, bring: Callable[[Name], None], *, clock: Any) -> None:
@@ -49,15 +49,15 @@ class LongValues:
         self._timer: Any = None
         self.lagging: dict[Name, int] = {}  # by name, the earliest stamp not yet sent to the storage nodes
 
-    def told(self, store: Store, key: bytes, record: Record) -> Queued | None:
+    def change_for(self, store: Store, key: bytes, record: Record) -> QueuedChange | None:
         """Return the change to queue for a key, or None if this version is already queued."""
         name = (store.name, key, False)
         if record.size < AMENDED_VALUE_MIN_BYTES or not store.operation_log.leads_to(key, record.stamp):
             self.forget(name)
-            return Queued(0, _full_record(store, key, record))
+            return QueuedChange(0, _full_record(store, key, record))
         state = self._tracked.get(name)
         if state is None:
-            return self.whole(store, key, record)
+            return self.full_change(store, key, record)
         if state.stamp == record.stamp:
             return None
         deltas = store.operation_log.steps(key, state.stamp, record.stamp) if state.stamp else None
@@ -67,33 +67,33 @@ class LongValues:
                 follows, state.stamp, state.size = state.stamp, record.stamp, size
                 self.lagging.setdefault(name, deltas[0].stamp)
                 commands = b"".join([bulks(each.command) for each in deltas if each.command])
-                return Queued(0, StoredRecord(store.name, key, commands, record.deadline, record.stamp), Kind.STEPS, follows)
+                return QueuedChange(0, StoredRecord(store.name, key, commands, record.deadline, record.stamp), Kind.DELTA, follows)
         elif not state.stamp and self._clock.seconds() < state.due:
             state.stamp, state.size = record.stamp, 0
             self.lagging.setdefault(name, record.stamp)
-            return Queued(0, _full_record(store, key, record), Kind.HELD)
-        return self.whole(store, key, record)
+            return QueuedChange(0, _full_record(store, key, record), Kind.HELD)
+        return self.full_change(store, key, record)
 
-    def whole(self, store: Store, key: bytes, record: Record) -> Queued:
+    def full_change(self, store: Store, key: bytes, record: Record) -> QueuedChange:
         """Return the full value as a change to send now, and schedule the next full write."""
         name = (store.name, key, False)
         self.lagging.pop(name, None)
         wait = max(STORAGE_LONG_MIN_SECONDS, record.size / STORAGE_LONG_PER_SECOND_BYTES)
         self._schedule(name, record.stamp, min(wait, STORAGE_LONG_MAX_SECONDS))
-        return Queued(0, _full_record(store, key, record))
+        return QueuedChange(0, _full_record(store, key, record))
 
-    def lags(self, name: Name, stamp: int) -> None:
+    def send_soon(self, name: Name, stamp: int) -> None:
         """Schedule an immediate full write of a value that the storage nodes have in an older version."""
         self.lagging[name] = stamp
         self._schedule(name, stamp, 0.0)
 
-    def put_off(self, name: Name) -> None:
+    def postpone(self, name: Name) -> None:
         """Postpone a full write that is not possible now."""
         state = self._tracked.get(name)
         if state is not None:
             self._schedule(name, state.stamp, STORAGE_LONG_MIN_SECONDS, state.size)
 
-    def taken(self, name: Name) -> None:
+    def acknowledged(self, name: Name) -> None:
         """Record that all storage nodes have the value and it has left the queue."""
         state = self._tracked.get(name)
         if state is not None:
@@ -116,11 +116,11 @@ class LongValues:
         self._tracked[name] = _LargeValue(due, stamp, size)
         heappush(self._due, (due, name))
         if self._timer is None or not self._timer.active():
-            self._timer = self._clock.callLater(wait, self._look)
+            self._timer = self._clock.callLater(wait, self._on_timer)
         elif self._due[0] == (due, name):
             self._timer.reset(wait)
 
-    def _look(self) -> None:
+    def _on_timer(self) -> None:
         now = self._clock.seconds()
         while self._due and self._due[0][0] <= now:
             due, name = heappop(self._due)
@@ -132,7 +132,7 @@ class LongValues:
             else:
                 del self._tracked[name]
         if self._due and not self._timer.active():
-            self._timer = self._clock.callLater(max(0.0, self._due[0][0] - self._clock.seconds()), self._look)
+            self._timer = self._clock.callLater(max(0.0, self._due[0][0] - self._clock.seconds()), self._on_timer)
 
 
 def _full_record(store: Store, key: bytes, record: Record) -> StoredRecord:

@@ -34,23 +34,23 @@ _GROWTH: Final = 2
 class Kind(IntEnum):
     """The type of a queued change. Only the first two are sent to storage nodes."""
 
-    WHOLE = 0
+    FULL = 0
     """The full record of a key."""
     FLOOR = 1
     """A flush of the store up to a stamp."""
     HELD = 2
     """A full record that is held back; storage nodes get the value later."""
-    STEPS = 3
+    DELTA = 3
     """A delta: the commands that produced this version from the previous one."""
 
 
-class Queued(msgspec.Struct, frozen=True, gc=False):
+class QueuedChange(msgspec.Struct, frozen=True, gc=False):
     """A queued change."""
 
     number: int  # increasing sequence number; 0 until the change is queued
     # The key's record. For a floor, a keyless record with the floor as its stamp. For a delta, the value is RESP commands.
     record: StoredRecord
-    kind: Kind = Kind.WHOLE
+    kind: Kind = Kind.FULL
     follows: int = 0  # for a delta, the stamp of the previous version
 
     @property
@@ -71,20 +71,20 @@ class QueueFile:
         self._path = path
         self._map_bytes = map_bytes
 
-    def open(self) -> list[Queued]:
+    def open(self) -> list[QueuedChange]:
         """Open the file and return the queued changes in order.
 
         Raises BackendRefusedError if the file cannot be opened or is corrupt.
         """
-        way_out = f"remove the folder {self._path}: what only it had, of what the storage tier lacks, is lost then"
-        self._env = open_environment(self._path, check_all, way_out=way_out, map_size=self._map_bytes, metasync=True, sync=True)
+        remedy = f"remove the folder {self._path}: queued changes that have no other copy will be lost"
+        self._env = open_environment(self._path, check_all, remedy=remedy, map_size=self._map_bytes, metasync=True, sync=True)
         try:
             return _read_all(self._env)
         except (lmdb.Error, BackendRefusedError) as error:
             self._env.close()
-            raise BackendRefusedError(f"{self._path / 'data.mdb'} is damaged ({error}); {way_out}") from None
+            raise BackendRefusedError(f"{self._path / 'data.mdb'} is damaged ({error}); {remedy}") from None
 
-    def change(self, added: Sequence[Queued], dropped: Iterable[int]) -> None:
+    def change(self, added: Sequence[QueuedChange], dropped: Iterable[int]) -> None:
         """Add and delete changes in one synced commit. Raises BackendUnavailableError if the disk is full or failing."""
         while True:
             try:
@@ -100,15 +100,15 @@ class QueueFile:
             except lmdb.MapFullError:
                 size = self._env.info()["map_size"]
                 if size >= STORAGE_MAP_MAX_BYTES:
-                    raise BackendUnavailableError(f"{self._path} has reached its bound of {size} bytes") from None
+                    raise BackendUnavailableError(f"{self._path} has reached its limit of {size} bytes") from None
                 self._env.set_mapsize(size * _GROWTH)
 
-    def read(self, after: int, count: int, size: int) -> list[Queued]:
+    def read(self, after: int, count: int, size: int) -> list[QueuedChange]:
         """Return the next changes to send to a storage node.
 
         ``size`` limits their total bytes, but the first change is always returned.
         """
-        found: list[Queued] = []
+        found: list[QueuedChange] = []
         # Use buffers to avoid copying large entries that are skipped.
         with _translate_errors(), self._env.begin(buffers=True) as transaction:
             cursor = transaction.cursor()
@@ -123,7 +123,7 @@ class QueueFile:
                 present = cursor.next()
         return found
 
-    def find(self, numbers: Iterable[int]) -> list[Queued]:
+    def find(self, numbers: Iterable[int]) -> list[QueuedChange]:
         """Return the changes with these numbers that still exist."""
         with _translate_errors(), self._env.begin() as transaction:
             cursor = transaction.cursor()
@@ -134,7 +134,7 @@ class QueueFile:
         self._env.close()
 
 
-def _read_all(environment: Any) -> list[Queued]:
+def _read_all(environment: Any) -> list[QueuedChange]:
     with environment.begin() as transaction:
         return [_decode(name, data) for name, data in transaction.cursor()]
 
@@ -151,15 +151,15 @@ def _seek(cursor: Any, number: int) -> bool:
     return bool(cursor.set_range(name) and cursor.key().startswith(name))
 
 
-def _encode(queued: Queued) -> bytes:
+def _encode(queued: QueuedChange) -> bytes:
     record = queued.record
     store = record.store.encode()
     lengths = _LENGTHS.pack(queued.kind, len(store), len(record.key))
-    follows = stamp_bytes(queued.follows) if queued.kind is Kind.STEPS else b""
+    follows = stamp_bytes(queued.follows) if queued.kind is Kind.DELTA else b""
     return b"".join((lengths, store, record.key, follows, head_of(record), record.value or b""))
 
 
-def _decode(name: bytes, data: bytes) -> Queued:
+def _decode(name: bytes, data: bytes) -> QueuedChange:
     """Decode an entry. Raises BackendRefusedError on a checksum mismatch."""
     (number,) = _NUMBER.unpack_from(name)
     if len(name) > _NUMBER.size and name[_NUMBER.size :] != _SUM.pack(crc32(data)):
@@ -169,10 +169,10 @@ def _decode(name: bytes, data: bytes) -> Queued:
     store = data[_LENGTHS.size : begin].decode()
     end = begin + key_bytes
     key, follows = data[begin:end], 0
-    if kind == Kind.STEPS:
+    if kind == Kind.DELTA:
         end += STAMP_BYTES
         follows = int.from_bytes(data[end - STAMP_BYTES : end], "big")
-    return Queued(number, unpack(store, key, memoryview(data)[end:]), Kind(kind), follows)
+    return QueuedChange(number, unpack(store, key, memoryview(data)[end:]), Kind(kind), follows)
 
 
 @contextmanager

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Final
 
-from hypercache.storage_tier.write_behind.queue import Kind, Queued
-from hypercache.storage_tier.write_behind.rejected import NO_STAMP, SetAside
+from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
+from hypercache.storage_tier.write_behind.rejected import NO_STAMP, RejectedChanges
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 _COMMITS_COUNT: Final = 64
 
 
-class Ledger:
+class QueueIndex:
     """Assigns sequence numbers to changes, and tracks which entries are obsolete."""
 
-    def __init__(self, aside: SetAside) -> None:
+    def __init__(self, aside: RejectedChanges) -> None:
         self.number = 0  # the last number assigned
         self.pending: dict[Name, int] = {}  # by store and key, the number of the unacknowledged change
         # The pending changes that are being sent, in order. Excludes rejected changes, held-back records and deltas.
@@ -31,26 +31,26 @@ class Ledger:
         # Last number and earliest stamp of each unacknowledged commit, oldest first. At the size limit, entries are merged.
         self._commits: deque[tuple[int, int]] = deque()
 
-    def add(self, changes: Iterable[Queued]) -> list[Queued]:
+    def add(self, changes: Iterable[QueuedChange]) -> list[QueuedChange]:
         """Number the changes of one commit and return them."""
-        added: list[Queued] = []
+        added: list[QueuedChange] = []
         earliest = NO_STAMP
         for each in changes:
-            added.append(Queued(self.number + 1, each.record, each.kind, each.follows))
-            self.found(added[-1])
-            if each.kind is not Kind.STEPS:
+            added.append(QueuedChange(self.number + 1, each.record, each.kind, each.follows))
+            self.register(added[-1])
+            if each.kind is not Kind.DELTA:
                 earliest = min(earliest, each.record.stamp)
         if added:
             self._record_commit(earliest)
         return added
 
-    def found(self, queued: Queued) -> None:
+    def register(self, queued: QueuedChange) -> None:
         """Index a change that is on disk or about to be. It replaces or extends the key's previous change."""
         name, self.number = queued.name, queued.number
         earlier = self.pending.pop(name, None)
         if earlier is not None:
             self._keep(earlier)
-            if queued.kind is Kind.STEPS:
+            if queued.kind is Kind.DELTA:
                 self._bases.setdefault(name, []).append(earlier)
             else:
                 self.dropped += (*self._bases.pop(name, ()), earlier)
@@ -58,10 +58,10 @@ class Ledger:
         if queued.kind <= Kind.FLOOR:
             self.names[queued.number] = name
 
-    def restored(self, changes: Iterable[Queued]) -> None:
+    def restore(self, changes: Iterable[QueuedChange]) -> None:
         """Index the changes found on disk at startup."""
         for each in changes:
-            self.found(each)
+            self.register(each)
             self._record_commit(each.record.stamp)
 
     def keep(self, name: Name) -> None:
@@ -72,12 +72,12 @@ class Ledger:
         """Return the numbers of all entries of a key."""
         return [*self._bases.get(name, ()), self.pending[name]]
 
-    def refused(self, queued: Queued) -> None:
+    def refused(self, queued: QueuedChange) -> None:
         """Move a change to the rejected set, unless a later change has replaced it."""
         if self.names.pop(queued.number, None) is not None:
             self._aside.add(queued.number, queued.record.stamp)
 
-    def taken(self, acked: int) -> list[Name]:
+    def acknowledged(self, acked: int) -> list[Name]:
         """Release the changes up to number ``acked``, which all storage nodes have, and return their names."""
         numbers = []
         for number in self.names:

@@ -16,7 +16,7 @@ NO_STAMP: Final = 1 << 128
 _BACKOFF: Final = Backoff(STORAGE_RETRY_SECONDS, STORAGE_REFUSED_SECONDS)
 
 
-class SetAside:
+class RejectedChanges:
     """Tracks rejected changes by number and schedules their retries.
 
     The cause may be transient (a failover in a Redis cluster) or permanent (a value that is too large), so one shared delay doubles

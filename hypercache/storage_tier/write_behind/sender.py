@@ -13,7 +13,7 @@ from hypercache.changes.stamps import ttl_of
 from hypercache.errors import RequestError
 from hypercache.limits import REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS, TRANSFER_PART_BYTES
 from hypercache.net.outage_log import Outage
-from hypercache.storage_tier.server.writes import ALONE
+from hypercache.storage_tier.server.writes import REJECTED_SINGLE
 from hypercache.wire import Message, Operation, Status
 from hypercache.wire.extension import stamped_head
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.storage_tier.write_behind.queue import Queued
+    from hypercache.storage_tier.write_behind.queue import QueuedChange
 
 _log = Logger()
 _DELETE: Final = int(Operation.DELETE)
@@ -42,10 +42,10 @@ class Sender:
         node_id: int,
         *,
         link: Callable[[], PeerLink | None],
-        read: Callable[[int], Deferred[list[Queued]]],
+        read: Callable[[int], Deferred[list[QueuedChange]]],
         written: Callable[[], int],
         taken: Callable[[], None],
-        refused: Callable[[Queued], None],
+        refused: Callable[[QueuedChange], None],
         clock: Any,
     ) -> None:
         self.node_id = node_id
@@ -57,7 +57,7 @@ class Sender:
         self._taken = taken  # called when `position` advances
         self._refused = refused  # called with each change that is rejected individually
         self._clock = clock
-        fails, works = "does not take what is written", "takes what is written again"
+        fails, works = "is not accepting writes", "is accepting writes again"
         self._outage = Outage(_log, clock, f"storage node {node_id} {fails}", f"storage node {node_id} {works}")
         self._busy = False
         self._stopped = False
@@ -65,7 +65,7 @@ class Sender:
         # State of the batch in flight: missing responses, the reason to resend it, and individually rejected changes.
         self._open = 0
         self._failed = ""
-        self._alone: list[Queued] = []
+        self._alone: list[QueuedChange] = []
         self._refusal = ""
 
     @property
@@ -94,7 +94,7 @@ class Sender:
 
     # Internals
 
-    def _send(self, batch: Sequence[Queued], written: int) -> None:
+    def _send(self, batch: Sequence[QueuedChange], written: int) -> None:
         self._busy = bool(batch)
         link = self._link()
         if not batch and written > self.position:
@@ -112,7 +112,7 @@ class Sender:
 
         def answered(number: int, answer: Message | RequestError) -> None:
             if answer.__class__ is not ReplicateResponse or answer.status != Status.SUCCESS:
-                if answer == ALONE:
+                if answer == REJECTED_SINGLE:
                     self._alone.append(batch[number - first])
                 else:
                     self._failed = _reason(answer)
@@ -159,7 +159,7 @@ def _reason(answer: Message | RequestError) -> str:
     return str(answer)
 
 
-def _payload(queued: Queued, number: int) -> Payload:
+def _payload(queued: QueuedChange, number: int) -> Payload:
     record = queued.record
     if queued.is_floor:
         message = ReplicateData(_APPLY, 0, record.store, b"", FLUSH_COMMAND)

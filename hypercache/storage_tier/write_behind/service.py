@@ -25,11 +25,11 @@ from hypercache.net.outage_log import Outage
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind.blocked_writes import Room
-from hypercache.storage_tier.write_behind.delta_merge import folded
-from hypercache.storage_tier.write_behind.deltas import LongValues
-from hypercache.storage_tier.write_behind.queue import Kind, Queued, QueueFile
-from hypercache.storage_tier.write_behind.queue_index import Ledger
-from hypercache.storage_tier.write_behind.rejected import SetAside
+from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
+from hypercache.storage_tier.write_behind.deltas import LargeValues
+from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange, QueueFile
+from hypercache.storage_tier.write_behind.queue_index import QueueIndex
+from hypercache.storage_tier.write_behind.rejected import RejectedChanges
 from hypercache.storage_tier.write_behind.sender import Sender
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     Done = Callable[[str | None], None]
 
 _log = Logger()
-NOT_KEPT: Final = "MISCONF the queue for the storage tier cannot be written: whether this command will last is not known"
+NOT_DURABLE: Final = "MISCONF the queue for the storage tier cannot be written: whether this command will last is not known"
 """Error reply for a write that has run but could not be made durable."""
 
 REFUSED: Final = "MISCONF the queue for the storage tier cannot be written: the command was not run"
@@ -75,10 +75,10 @@ class WriteBehind(Sink):
         self._is_backed = kept_there
         self._thread: JournalThread | None = None
         self.senders: dict[int, Sender] = {}  # by storage node
-        self.aside = SetAside(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
-        self._ledger = Ledger(self.aside)
-        self.pending = self._ledger.pending  # by store and key, the number of the unacknowledged change
-        self._large_values = LongValues(self._send_large, clock=clock)
+        self.aside = RejectedChanges(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
+        self._index = QueueIndex(self.aside)
+        self.pending = self._index.pending  # by store and key, the number of the unacknowledged change
+        self._large_values = LargeValues(self._send_large, clock=clock)
         self.room = Room(timeout=settings.timeout, trouble=self.trouble, clock=clock)
         # `solo`: this node has the only copy of its data. `failing`: the last commit failed and is being retried.
         self.solo = self.failing = False
@@ -93,8 +93,8 @@ class WriteBehind(Sink):
         # Records being copied between storage nodes that are not in this node's memory.
         self._in_transit: set[Name] = set()
         # Records, deltas (written after the records) and waiters of the next commit; then the state of the running commit.
-        self._gathered: dict[Name, Queued] = {}
-        self._deltas: dict[Name, Queued] = {}
+        self._buffered: dict[Name, QueuedChange] = {}
+        self._deltas: dict[Name, QueuedChange] = {}
         self._commit_waiters: list[Done] = []
         self._committing = False
         self._running_commit_waiters: list[Done] = []
@@ -107,19 +107,19 @@ class WriteBehind(Sink):
         Raises BackendRefusedError if the queue cannot be opened or is corrupt.
         """
         queue = self._file.open()
-        self._ledger.restored(queue)
-        found: dict[Name, list[Queued]] = {}
+        self._index.restore(queue)
+        found: dict[Name, list[QueuedChange]] = {}
         for queued in queue:
-            if queued.kind is Kind.STEPS:
+            if queued.kind is Kind.DELTA:
                 found.setdefault(queued.name, []).append(queued)
             else:
                 found[queued.name] = [queued]
         for name, changes in found.items():
-            record, kind = folded(changes), changes[-1].kind
+            record, kind = merge_deltas(changes), changes[-1].kind
             self._restore(record, kind)
             if kind > Kind.FLOOR:
-                self._large_values.lags(name, record.stamp)
-        self._written = self._ledger.number
+                self._large_values.send_soon(name, record.stamp)
+        self._written = self._index.number
         self._thread = JournalThread(self._clock, "storage-queue")
         self._changes.add(self, received=False)
 
@@ -144,7 +144,7 @@ class WriteBehind(Sink):
         for node_id in self.senders.keys() - wanted:
             self.senders.pop(node_id).stop()
             for _, brought in self._delivery_waiters.pop(node_id, ()):
-                brought.errback(BackendUnavailableError("the storage node is no member any more"))
+                brought.errback(BackendUnavailableError("the storage node is no longer a member"))
         for node_id in wanted - self.senders.keys():
             self.senders[node_id] = Sender(
                 node_id,
@@ -152,7 +152,7 @@ class WriteBehind(Sink):
                 read=self._read,
                 written=lambda: self._written,
                 taken=self._on_acknowledged,
-                refused=self._ledger.refused,
+                refused=self._index.refused,
                 clock=self._clock,
             )
         self._on_acknowledged()
@@ -168,9 +168,9 @@ class WriteBehind(Sink):
     def is_pending(self, store: str, key: bytes) -> bool:
         """Return whether a key has a change that a storage node may lack. Such a key must not be evicted (rule 11)."""
         name = (store, key, False)
-        return name in self.pending or name in self._gathered
+        return name in self.pending or name in self._buffered
 
-    def knows_better(self, store: str, key: bytes) -> bool:
+    def has_newer(self, store: str, key: bytes) -> bool:
         """Return whether the local state of a key is newer than the storage tier's. If so, a missing key was deleted."""
         return self.is_pending(store, key) and (store, key, False) not in self._in_transit
 
@@ -182,7 +182,7 @@ class WriteBehind(Sink):
     @property
     def length(self) -> int:
         """The number of changes that the storage tier has not acknowledged."""
-        return len(self.pending) + len(self._gathered)
+        return len(self.pending) + len(self._buffered)
 
     @property
     def moving(self) -> int:
@@ -205,15 +205,15 @@ class WriteBehind(Sink):
 
     def oldest_stamp(self) -> int:
         """Return a lower limit for the stamps of changes that a storage node may lack."""
-        buffered = (queued.record.stamp for queued in self._gathered.values())
-        return min([self._ledger.oldest_stamp(), *buffered, *self._large_values.lagging.values()])
+        buffered = (queued.record.stamp for queued in self._buffered.values())
+        return min([self._index.oldest_stamp(), *buffered, *self._large_values.lagging.values()])
 
     def reloaded(self, store: str, key: bytes, stamp: int) -> None:
         """Note a record loaded from the tier, so that it is not written back."""
         self._reloaded.setdefault(store, {})[key] = stamp
         self._changes.poke()
 
-    def hurry(self) -> None:
+    def flush_large_values(self) -> None:
         """Send the held-back large values now if nothing else is pending. Called while commands are blocked."""
         if self._large_values.lagging and self.moving <= len(self._large_values.lagging):
             self._send_all_large()
@@ -235,12 +235,12 @@ class WriteBehind(Sink):
                 if record is not None:
                     if reloaded and reloaded.get(key) == record.stamp:
                         continue
-                    queued = self._large_values.told(store, key, record)
+                    queued = self._large_values.change_for(store, key, record)
                 elif store.is_evicted(key):
                     continue
                 else:
                     self._large_values.forget((store.name, key, False))
-                    queued = Queued(0, StoredRecord(store.name, key, None, 0, store.tombstone(key) or change.stamp))
+                    queued = QueuedChange(0, StoredRecord(store.name, key, None, 0, store.tombstone(key) or change.stamp))
                 if queued is not None:
                     self._in_transit.discard(queued.name)
                     self._buffer(queued)
@@ -248,7 +248,7 @@ class WriteBehind(Sink):
     def flushed(self, store: Store, floor: int) -> None:
         """Buffer the new floor. It supersedes earlier changes at or below it."""
         if floor and self._is_backed(store):
-            self._buffer(Queued(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
+            self._buffer(QueuedChange(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
 
     def add(self, record: StoredRecord) -> None:
         """Queue a record that the tier lacks, unless a change of that key is already pending."""
@@ -256,18 +256,18 @@ class WriteBehind(Sink):
             store, name = self._keyspace.by_name(record.store), (record.store, record.key, False)
             if record.value is not None and (store is None or store.record(record.key) is None):
                 self._in_transit.add(name)
-            self._buffer(Queued(0, record))
+            self._buffer(QueuedChange(0, record))
             self._changes.poke()
 
-    def brought(self, node_id: int) -> Deferred[None]:
+    def when_delivered(self, node_id: int) -> Deferred[None]:
         """Return a Deferred that fires when a storage node has all changes queued so far, or fails if the node leaves."""
         if node_id not in self.senders:
-            return fail(BackendUnavailableError("the storage node is no member"))
+            return fail(BackendUnavailableError("the storage node is not a member"))
         self._changes.drain()
         self._send_all_large()
         done: Deferred[None] = Deferred()
         # The buffered changes will get the next numbers.
-        self._delivery_waiters.setdefault(node_id, []).append((self._ledger.number + len(self._gathered), done))
+        self._delivery_waiters.setdefault(node_id, []).append((self._index.number + len(self._buffered), done))
         self._clock.callLater(0, self._commit)
         self._notify_delivered()
         self.senders[node_id].go()
@@ -287,13 +287,13 @@ class WriteBehind(Sink):
         if not any("write" in entry.flags for entry in entries):
             return False
         self._changes.drain()
-        if not self._gathered and not self._deltas and not self._committing:
+        if not self._buffered and not self._deltas and not self._committing:
             return False
         self._wait_for_commit(done)
         return True
 
     def _wait_for_commit(self, done: Done) -> None:
-        if not self._gathered and not self._deltas and self._committing:
+        if not self._buffered and not self._deltas and self._committing:
             self._running_commit_waiters.append(done)
             return
         self._commit_waiters.append(done)
@@ -302,14 +302,14 @@ class WriteBehind(Sink):
 
     # Internals
 
-    def _buffer(self, queued: Queued) -> None:
+    def _buffer(self, queued: QueuedChange) -> None:
         """Buffer a change for the next commit."""
         name = queued.name
-        if queued.kind is Kind.STEPS:
-            self._ledger.keep(name)
+        if queued.kind is Kind.DELTA:
+            self._index.keep(name)
             self._deltas[name] = _merge_deltas(self._deltas.get(name), queued)
         else:
-            self._gathered[name] = queued
+            self._buffered[name] = queued
             self._deltas.pop(name, None)
 
     def _restore(self, record: StoredRecord, kind: Kind) -> None:
@@ -324,14 +324,14 @@ class WriteBehind(Sink):
             store.apply_put(record.key, record.value, record.deadline, record.stamp)
 
     def _commit(self) -> None:
-        index = self._ledger
+        index = self._index
         if (
             self._committing
             or self._thread is None
-            or not (self._gathered or self._deltas or index.dropped or self._commit_waiters)
+            or not (self._buffered or self._deltas or index.dropped or self._commit_waiters)
         ):
             return
-        buffered, self._gathered = self._gathered, {}
+        buffered, self._buffered = self._buffered, {}
         deltas, self._deltas = self._deltas, {}
         added = index.add((*buffered.values(), *deltas.values()))
         dropped, index.dropped = index.dropped, []
@@ -339,7 +339,7 @@ class WriteBehind(Sink):
         self._run(partial(self._file.change, added, dropped)).addBoth(self._committed, buffered, deltas, dropped, index.number)
 
     def _committed(
-        self, result: Any, buffered: dict[Name, Queued], deltas: dict[Name, Queued], dropped: list[int], number: int
+        self, result: Any, buffered: dict[Name, QueuedChange], deltas: dict[Name, QueuedChange], dropped: list[int], number: int
     ) -> None:
         self._committing = False
         waiters, self._running_commit_waiters = self._running_commit_waiters, []
@@ -348,13 +348,13 @@ class WriteBehind(Sink):
             self._outage.failed(result.getErrorMessage(), LogLevel.error)
             # Retry the failed changes, except those superseded since.
             for name, queued in deltas.items():
-                if name not in self._gathered:
+                if name not in self._buffered:
                     later = self._deltas.get(name)
                     self._deltas[name] = queued if later is None else _merge_deltas(queued, later)
-            self._gathered = {**buffered, **self._gathered}
-            self._ledger.dropped += dropped
+            self._buffered = {**buffered, **self._buffered}
+            self._index.dropped += dropped
             for done in waiters:
-                done(NOT_KEPT)
+                done(NOT_DURABLE)
             self._clock.callLater(STORAGE_RETRY_SECONDS, self._commit)
             return
         self._outage.worked()
@@ -364,7 +364,7 @@ class WriteBehind(Sink):
         self.go()
         self._commit()
 
-    def _read(self, after: int) -> Deferred[list[Queued]]:
+    def _read(self, after: int) -> Deferred[list[QueuedChange]]:
         return self._run(partial(self._file.read, after, self._settings.batch, STORAGE_BATCH_MAX_BYTES))
 
     def _on_acknowledged(self) -> None:
@@ -372,20 +372,20 @@ class WriteBehind(Sink):
         self._notify_delivered()
         if not self.senders:
             return
-        for name in self._ledger.taken(min(sender.position for sender in self.senders.values())):
+        for name in self._index.acknowledged(min(sender.position for sender in self.senders.values())):
             self._in_transit.discard(name)
-            self._large_values.taken(name)
-        if self._ledger.dropped:
+            self._large_values.acknowledged(name)
+        if self._index.dropped:
             self._commit()
         if len(self.room):
-            self.hurry()
+            self.flush_large_values()
         self.room.look()
 
     def _retry_rejected(self, numbers: list[int]) -> None:
-        def found(some: list[Queued]) -> None:
+        def found(some: list[QueuedChange]) -> None:
             for queued in some:
                 if queued.number in self.aside:
-                    self._gathered.setdefault(queued.name, queued)
+                    self._buffered.setdefault(queued.name, queued)
             self._commit()
 
         # On a disk error, the next retry round tries again.
@@ -404,23 +404,23 @@ class WriteBehind(Sink):
         store = self._keyspace.by_name(name[0])
         record = store.record(name[1]) if store is not None else None
         if store is not None and record is not None and record.stamp >= lagging:
-            self._buffer(self._large_values.whole(store, name[1], record))
+            self._buffer(self._large_values.full_change(store, name[1], record))
             self._changes.poke()
             return
         # The key has expired or its slot has moved, so only the queue has the acknowledged value.
-        self._large_values.put_off(name)
-        if self._committing or name in self._deltas or name in self._gathered:
+        self._large_values.postpone(name)
+        if self._committing or name in self._deltas or name in self._buffered:
             return
-        numbers = self._ledger.numbers_of(name)
+        numbers = self._index.numbers_of(name)
 
-        def found(changes: list[Queued]) -> None:
-            if name in self.pending and self._ledger.numbers_of(name) == numbers and name not in self._deltas:
+        def found(changes: list[QueuedChange]) -> None:
+            if name in self.pending and self._index.numbers_of(name) == numbers and name not in self._deltas:
                 self._large_values.forget(name)
-                self._gathered.setdefault(name, Queued(0, folded(changes)))
+                self._buffered.setdefault(name, QueuedChange(0, merge_deltas(changes)))
                 self._commit()
 
         finding = self._run(partial(self._file.find, numbers))
-        finding.addCallbacks(found, lambda _: None).addErrback(partial(_log.failure, "a long value cannot be brought"))
+        finding.addCallbacks(found, lambda _: None).addErrback(partial(_log.failure, "cannot send a large value"))
 
     def _notify_delivered(self) -> None:
         for node_id, waiting in list(self._delivery_waiters.items()):
@@ -458,9 +458,9 @@ class WriteBehind(Sink):
         self._run(self._file.close).addBoth(closed)
 
 
-def _merge_deltas(first: Queued | None, then: Queued) -> Queued:
+def _merge_deltas(first: QueuedChange | None, then: QueuedChange) -> QueuedChange:
     """Concatenate two consecutive deltas of a key."""
     if first is None:
         return then
     commands = (first.record.value or b"") + (then.record.value or b"")
-    return Queued(0, replace(then.record, value=commands), Kind.STEPS, first.follows)
+    return QueuedChange(0, replace(then.record, value=commands), Kind.DELTA, first.follows)

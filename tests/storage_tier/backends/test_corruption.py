@@ -15,7 +15,7 @@ from hypercache.slots import slot_of
 from hypercache.storage_tier import StoredRecord
 from hypercache.storage_tier.backends.lmdb_backend import LMDBEngine
 from hypercache.storage_tier.records import pack, short_name
-from hypercache.storage_tier.write_behind.queue import Queued, QueueFile
+from hypercache.storage_tier.write_behind.queue import QueuedChange, QueueFile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,7 @@ def fill_tier(path: Path) -> None:
 def fill_queue(path: Path) -> None:
     file = QueueFile(path)
     file.open()
-    file.change([Queued(number + 1, record(number)) for number in range(COUNT)], [])
+    file.change([QueuedChange(number + 1, record(number)) for number in range(COUNT)], [])
     file.close()
 
 
@@ -201,7 +201,7 @@ def test_a_queue_of_the_first_release_is_read(tmp_path: Path) -> None:
             data = struct.pack(">BBI", 0, 7, 5) + b"defaultkey %d" % number + pack(record(number))
             transaction.put(struct.pack(">Q", number), data)
     file = QueueFile(tmp_path)
-    assert file.open() == [Queued(number, record(number)) for number in (3, 5)]
-    file.change([Queued(6, record(6))], [3])
-    assert file.read(0, 10, 10**6) == file.find([3, 5, 6]) == [Queued(number, record(number)) for number in (5, 6)]
+    assert file.open() == [QueuedChange(number, record(number)) for number in (3, 5)]
+    file.change([QueuedChange(6, record(6))], [3])
+    assert file.read(0, 10, 10**6) == file.find([3, 5, 6]) == [QueuedChange(number, record(number)) for number in (5, 6)]
     file.close()

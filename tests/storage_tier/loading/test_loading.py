@@ -209,7 +209,7 @@ def test_an_origin_that_is_away_for_long_is_told_in_few_lines() -> None:
         cache.origin.answer = lambda key: succeed(b"back")
         cache.ask("get a")
     lines = [formatEvent(event) for event in events]
-    assert lines == ["the origin gives no answer: for a key of default: OSError: away", "the origin answers again"]
+    assert lines == ["the origin is failing: for a key of default: OSError: away", "the origin has recovered"]
 
 
 def test_one_fault_among_many_keys_is_told_when_all_have_come() -> None:
@@ -403,7 +403,7 @@ def test_the_settings_name_the_loader() -> None:
     assert loader_named(load_settings("", ["loading.loader=database"]), factories, None) is origin
     with pytest.raises(ConfigurationError, match="'x' is unknown; known are: broken, database"):
         loader_named(load_settings("", ["loading.loader=x"]), factories, None)
-    with pytest.raises(PluginError, match="no ILoader"):
+    with pytest.raises(PluginError, match="not return an ILoader"):
         loader_named(load_settings("", ["loading.loader=broken"]), factories, None)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.storage_tier.loading.sources import InTurn
+from hypercache.storage_tier.loading.sources import SourceChain
 from tests.store.stores import make
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ class Source:
         return True
 
 
-def ask(source: InTurn, store: Store, *keys: bytes) -> list[str | None]:
+def ask(source: SourceChain, store: Store, *keys: bytes) -> list[str | None]:
     """Return where the outcome appears; at once where nothing is to be waited for."""
     outcome: list[str | None] = []
     if not source.prepare(store, [], [[b"get", *keys]], outcome.append):
@@ -50,7 +50,7 @@ def ask(source: InTurn, store: Store, *keys: bytes) -> list[str | None]:
 
 def test_the_second_is_asked_for_what_the_first_did_not_have() -> None:
     store, first, second = make(), Source(a="1"), Source(b="2")
-    outcome = ask(InTurn(first, second), store, b"a", b"b", b"c")
+    outcome = ask(SourceChain(first, second), store, b"a", b"b", b"c")
     assert (outcome, second.asked) == ([], [])
     first.open.pop()(None)
     assert (outcome, second.asked) == ([], [[b"b", b"c"]])
@@ -61,7 +61,7 @@ def test_the_second_is_asked_for_what_the_first_did_not_have() -> None:
 
 def test_the_second_is_not_asked_where_the_first_had_everything() -> None:
     store, first, second = make(), Source(a="1"), Source(a="2")
-    outcome = ask(InTurn(first, second), store, b"a")
+    outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()(None)
     assert outcome == [None]
     assert second.asked == []
@@ -70,7 +70,7 @@ def test_the_second_is_not_asked_where_the_first_had_everything() -> None:
 
 def test_where_the_first_fails_nobody_is_asked_instead() -> None:
     store, first, second = make(), Source(), Source(a="2")
-    outcome = ask(InTurn(first, second), store, b"a")
+    outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()("TRYAGAIN")
     assert outcome == ["TRYAGAIN"]
     assert second.asked == []
@@ -78,7 +78,7 @@ def test_where_the_first_fails_nobody_is_asked_instead() -> None:
 
 def test_a_fault_of_the_second_is_told() -> None:
     store, first, second = make(), Source(), Source()
-    outcome = ask(InTurn(first, second), store, b"a")
+    outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()(None)
     second.open.pop()("LOADERR")
     assert outcome == ["LOADERR"]
@@ -93,8 +93,8 @@ def test_nobody_waits_for_what_is_here_and_the_second_alone_may_have_to_be_asked
 
     store, second = make(), Source(b="2")
     store.put(b"a", b"1")
-    assert ask(InTurn(Source(), second), store, b"a") == [None]
-    outcome = ask(InTurn(Content(), second), store, b"b")
+    assert ask(SourceChain(Source(), second), store, b"a") == [None]
+    outcome = ask(SourceChain(Content(), second), store, b"b")
     assert outcome == []
     second.open.pop()(None)
     assert outcome == [None]

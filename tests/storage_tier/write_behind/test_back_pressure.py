@@ -13,7 +13,7 @@ from hypercache.resp.replies import OK, error
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
 from hypercache.storage_tier.write_behind.blocked_writes import Room
-from hypercache.storage_tier.write_behind.service import NOT_KEPT, REFUSED
+from hypercache.storage_tier.write_behind.service import NOT_DURABLE, REFUSED
 from tests.storage_tier.nodes import NOW_MS, StorageNode, ThreadlessReactor
 from tests.storage_tier.tier_nodes import TierNode
 
@@ -248,7 +248,7 @@ def test_while_the_disk_of_the_queue_fails_writes_are_refused_before_they_run(
     monkeypatch.setattr(node.tier.queue._file, "change", failing)
     first = node.put(b"k", b"v")
     node.until(lambda: first)
-    assert first == [error(NOT_KEPT)]
+    assert first == [error(NOT_DURABLE)]
     told = node.run([b"set", b"k", b"refused"], [b"get", b"k"])
     node.until(lambda: told)
     assert told == [error(REFUSED), b"v"]
@@ -284,7 +284,7 @@ def test_so_many_wait_and_no_more(reactor: ThreadlessReactor) -> None:
     for _ in range(STORAGE_WAITING_MAX_COUNT + 1):
         waiters.wait()
     reactor.advance(0)
-    assert waiters.told == ["OOM too much waits already for the storage tier to take something"]
+    assert waiters.told == ["OOM too many commands are waiting for the storage tier"]
     waiters.open = 3
     waiters.room.look()
     assert waiters.told[1:] == [None] * 3

@@ -241,7 +241,7 @@ def test_filling_waits_while_the_queue_is_long_and_goes_on_after_a_fault(
 
     def is_in_sync() -> bool:
         nonlocal longest
-        longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._gathered))
+        longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._buffered))
         return node.is_in_sync()
 
     node.until(lambda: node.tier.filling.added > 500)
@@ -302,7 +302,7 @@ def test_what_is_brought_from_one_storage_node_to_another_leaves_room_in_the_que
 
     def is_filled() -> bool:
         nonlocal longest
-        longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._gathered))
+        longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._buffered))
         return len(values(second)) == 700
 
     node.until(is_filled)

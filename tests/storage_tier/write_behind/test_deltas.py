@@ -89,7 +89,7 @@ def test_a_long_list_that_is_pushed_to_is_written_once_a_while(start: Callable[.
     assert kept_by(storage) == held_by(node)
     # And nothing of it is left in the queue.
     reactor.settle(node.queue._thread)
-    assert not node.queue._file.find(range(node.queue._ledger.number + 1))
+    assert not node.queue._file.find(range(node.queue._index.number + 1))
 
 
 def test_what_changes_seldom_is_brought_at_once(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
@@ -196,7 +196,7 @@ def test_a_storage_node_that_is_filled_gets_what_is_to_come_later(start: Callabl
     wait_for(node, run(node, "rpush", "list", "x"))
     assert kept_by(storage) != held_by(node)
     brought: list[None] = []
-    node.queue.brought(100).addCallback(brought.append)
+    node.queue.when_delivered(100).addCallback(brought.append)
     began = reactor.seconds()
     node.until(lambda: brought)
     assert reactor.seconds() - began < STORAGE_LONG_MIN_SECONDS / 2

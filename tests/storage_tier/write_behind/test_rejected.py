@@ -7,7 +7,7 @@ from itertools import pairwise
 from twisted.internet.task import Clock
 
 from hypercache.limits import STORAGE_REFUSED_COUNT, STORAGE_REFUSED_SECONDS
-from hypercache.storage_tier.write_behind.rejected import SetAside
+from hypercache.storage_tier.write_behind.rejected import RejectedChanges
 
 
 class Tier:
@@ -15,7 +15,7 @@ class Tier:
 
     def __init__(self, refusal_seconds=0.0):
         self.clock = Clock()
-        self.aside = SetAside(self._bring, clock=self.clock)
+        self.aside = RejectedChanges(self._bring, clock=self.clock)
         self.refusing = True
         self.rounds = []
         self._refusal_seconds = refusal_seconds

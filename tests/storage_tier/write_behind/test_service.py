@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.limits import STORAGE_REFUSED_SECONDS
-from hypercache.storage_tier.write_behind.service import NOT_KEPT
+from hypercache.storage_tier.write_behind.service import NOT_DURABLE
 from tests.storage_tier.nodes import NOW_MS, Node, StorageNode, ThreadlessReactor
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def test_what_is_written_reaches_every_storage_node_and_leaves_the_queue(
         assert record is not None
         assert storage.backend.records["default", b"a"].stamp == record.stamp
         assert storage.backend.records["default", b"b"].stamp == node.store.tombstone(b"b")
-    node.until(lambda: not node.queue._ledger.dropped and not node.queue._committing)
+    node.until(lambda: not node.queue._index.dropped and not node.queue._committing)
     node.kill()
     assert node.queue._file.open() == []
     node.queue._file.close()
@@ -111,7 +111,7 @@ def test_a_key_that_changes_often_waits_once(start: Callable[..., Node], reactor
         told = node.put(b"k", b"%d" % number)
         wait_for(node, told)
     assert len(node.queue.pending) == 1
-    node.until(lambda: not node.queue._ledger.dropped and not node.queue._committing)
+    node.until(lambda: not node.queue._index.dropped and not node.queue._committing)
     node.kill()
     (queued,) = node.queue._file.open()
     assert queued.record.value == b"199"
@@ -189,7 +189,7 @@ def test_a_disk_that_fails_is_told_to_the_client_and_tried_again(
     monkeypatch.setattr(node.queue._file, "change", failing)
     told = node.put(b"k", b"v")
     node.until(lambda: told)
-    assert told == [NOT_KEPT]
+    assert told == [NOT_DURABLE]
     monkeypatch.setattr(node.queue._file, "change", working)
     node.level()
     assert values(storage) == {b"k": b"v"}
@@ -247,11 +247,11 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     with capturedLogs() as events:
         for number in range(50):
             node.put(b"%d" % number, b"v")
-        node.until(lambda: len(values(storage)) == 48 and not node.queue._ledger.names)
+        node.until(lambda: len(values(storage)) == 48 and not node.queue._index.names)
     assert values(other) == {b"%d" % number: b"v" for number in range(50)}
     assert values(storage) == {key: value for key, value in values(other).items() if key not in storage.backend.fault_of}
     lines = [formatEvent(event) for event in events]
-    assert [line for line in lines if "refuses a record" in line] == [
+    assert [line for line in lines if "rejected a record" in line] == [
         f"the backend refuses a record, and takes others: b'7' in default: {fault}"
     ]
     assert len(node.queue.aside) == storage.intake.refused == 2
@@ -262,7 +262,7 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     # What takes its place is brought at once, the other after a while.
     storage.backend.fault_of = {b"7": fault}
     node.put(b"7", b"later")
-    node.until(lambda: not node.queue._ledger.names)
+    node.until(lambda: not node.queue._index.names)
     assert len(node.queue.aside) == 2
     storage.backend.fault_of = {}
     reactor.advance(STORAGE_REFUSED_SECONDS)
