@@ -1,1 +1,1 @@
-"""What a node keeps on disk."""
+"""On-disk state of a node: identity, Raft logs, and store logs and snapshots."""

@@ -1,7 +1,7 @@
-"""fdatasync without a thread: the kernel is told to, and an eventfd tells when it has (io_submit(2), IOCB_CMD_FDSYNC).
+"""Asynchronous fdatasync through Linux AIO (io_submit(2), IOCB_CMD_FDSYNC), with completion on an eventfd.
 
-Python and libc know no names for it, so the numbers of the system calls and the layout of their structures are here, from
-linux/aio_abi.h. Where the platform has none of it, or refuses it, `KernelSync` raises OSError.
+Neither Python nor libc wraps these calls, so the syscall numbers and struct layouts are defined here, following linux/aio_abi.h.
+`KernelSync` raises OSError if the platform lacks or denies them.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ import sys
 from typing import Any, Final
 
 _NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""Of io_setup, io_destroy, io_getevents and io_submit, by machine."""
+"""Syscall numbers of io_setup, io_destroy, io_getevents and io_submit, by architecture."""
 
 # data, key, rw_flags, opcode, priority, descriptor, buffer, bytes, offset, reserved, flags, eventfd
 _REQUEST: Final = struct.Struct("=QIIHhIQQqQII")
 # data, request, result, second result
 _EVENT: Final = struct.Struct("=QQqq")
 _FDSYNC: Final = 3
-_TELL_EVENTFD: Final = 1
+_FLAG_RESFD: Final = 1
 _DESCRIPTOR_OFFSET: Final = 20
 
 
 class KernelSync:
-    """One fdatasync at a time. Raises OSError where the platform has no such thing."""
+    """Runs one asynchronous fdatasync at a time. Raises OSError if the platform does not support that."""
 
     def __init__(self) -> None:
         numbers = _NUMBERS.get(platform.machine())
@@ -38,25 +38,25 @@ class KernelSync:
         self._call.restype = ctypes.c_long
         context = ctypes.c_ulong(0)
         self._check(self._call(setup, ctypes.c_long(1), ctypes.byref(context)))
-        self.eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)  # can be read when one has ended
+        self.eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)  # becomes readable on completion
         self._request = ctypes.create_string_buffer(_REQUEST.size)
         self._event = ctypes.create_string_buffer(_EVENT.size)
         one = ctypes.c_long(1)
-        # Made once: a call then allocates next to nothing.
+        # Build the arguments once, so that a call allocates almost nothing.
         self._submit = submit, context, one, (ctypes.c_void_p * 1)(ctypes.addressof(self._request))
         self._take = get_events, context, one, one, self._event, None
         self._destroy = destroy, context
-        _REQUEST.pack_into(self._request, 0, 0, 0, 0, _FDSYNC, 0, 0, 0, 0, 0, 0, _TELL_EVENTFD, self.eventfd)
+        _REQUEST.pack_into(self._request, 0, 0, 0, 0, _FDSYNC, 0, 0, 0, 0, 0, 0, _FLAG_RESFD, self.eventfd)
 
     def start(self, descriptor: int) -> None:
-        """Begin to make a file's content durable; the one before has ended. Raises OSError where it cannot begin."""
+        """Start syncing a file. The previous sync must have ended. Raises OSError if it cannot be submitted."""
         struct.pack_into("=I", self._request, _DESCRIPTOR_OFFSET, descriptor)
         self._check(self._call(*self._submit))
 
     def end(self) -> None:
-        """Take the result of the one that began last; waits where it has not ended.
+        """Collect the result of the current sync, blocking if necessary.
 
-        Raises OSError where nothing is known of what the disk holds of the file.
+        Raises OSError if it failed; the file's content on disk is then unknown.
         """
         while True:
             try:
@@ -70,7 +70,7 @@ class KernelSync:
             raise OSError(-result, os.strerror(-result))
 
     def close(self) -> None:
-        """Let go; none is under way."""
+        """Release the AIO context. No sync may be in progress."""
         self._call(*self._destroy)
         os.close(self.eventfd)
 

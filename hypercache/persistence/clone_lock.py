@@ -1,4 +1,4 @@
-"""Whether another process of this machine runs on a copy of the same data directory."""
+"""Detects another process on this machine that runs on a copy of the same data directory."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ _MARK_BYTES: Final = 32
 
 
 def hold_mark(file: IO[bytes], *, anew: bool) -> socket.socket | None:
-    """Hold the mark that a data directory has in common with its copies, until the socket is closed or the process ends.
+    """Lock a random token that a data directory shares with its copies, until the socket closes or the process ends.
 
-    ``file``: where it is kept; it is written there where it is missing. ``anew``: whether there is to be another one: the directory
-    is a new node's, and has nothing in common with others. Returns what holds it; None where another process does. Raises OSError
-    where the file cannot be used.
+    ``file`` stores the token, which is created if missing. ``anew`` forces a new token, for the directory of a new node. Returns
+    the socket that holds the lock, or None if another process holds it. Raises OSError if the file is unusable.
     """
     file.seek(0)
     mark = file.read(_MARK_BYTES)
@@ -26,10 +25,10 @@ def hold_mark(file: IO[bytes], *, anew: bool) -> socket.socket | None:
         file.flush()
     holder = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        # A name in no file system, which nobody has to clear away.
+        # An abstract socket name needs no cleanup.
         holder.bind(b"\0hypercache " + mark)
     except OSError as error:
-        # Where there are no such names, nothing is known of others.
+        # Other errors mean that abstract sockets are unsupported, so copies go undetected.
         if error.errno == errno.EADDRINUSE:
             holder.close()
             return None

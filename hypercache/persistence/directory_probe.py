@@ -1,4 +1,4 @@
-"""What a data directory holds, at a look, before any of it is opened: whose it is."""
+"""Read-only probe that finds which node owns the data in a data directory."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 
 LOG_DIRECTORY: Final = "raft"
-"""Where in the data directory the Raft log is."""
+"""Subdirectory for the Raft log."""
 
 STORES_DIRECTORY: Final = "stores"
-"""Where in the data directory a node's own stores are."""
+"""Subdirectory for the stores' logs and snapshots."""
 
 
 def owner_of(data_dir: Path) -> tuple[int, int] | None:
-    """Return the node whose data is there, and its cluster, 0 where nothing says that; None where there is no data.
+    """Return the node id and cluster id (0 if unknown) of the data, or None if there is no data.
 
-    Raises OSError where it cannot be read.
+    Raises OSError if the directory cannot be read.
     """
     disk = _disk_at(data_dir / LOG_DIRECTORY)
     if disk is not None:
@@ -40,7 +40,7 @@ def owner_of(data_dir: Path) -> tuple[int, int] | None:
 
 
 def _stored(data_dir: Path) -> Iterator[object]:
-    """Yield what the files of the stores hold, up to what cannot be read of each."""
+    """Yield the records of all store files, up to the first unreadable one in each."""
     disk = _disk_at(data_dir / STORES_DIRECTORY)
     if disk is None:
         return
@@ -51,5 +51,5 @@ def _stored(data_dir: Path) -> Iterator[object]:
 
 
 def _disk_at(directory: Path) -> Disk | None:
-    """Return a directory that is there; nothing is made."""
+    """Open a directory if it exists, without creating it."""
     return DirectoryDisk(directory) if directory.is_dir() else None

@@ -1,8 +1,8 @@
-"""One directory as the durable parts see it: files that are appended to, and what makes them durable.
+"""File system abstraction for persistence: one directory of append-only files.
 
-What is appended is durable once the file is synced; that a file exists, is gone or has another name, once the directory is. Until
-then a crash may keep any part of it, in any order, by whole sectors: one that did not reach the disk reads as zeros where the file
-was longer before, or what follows it was kept. `hypercache.testing` has a directory in memory that does just that.
+Appended data is durable once the file is synced. Creating, removing or renaming a file is durable once the directory is synced.
+Until then a crash may keep any subset of the sectors; a lost sector reads as zeros if the file was preallocated or later sectors
+were kept. `hypercache.testing` has an in-memory directory that simulates this.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ _CONTINUE: Final = os.O_WRONLY | os.O_CLOEXEC
 _FULL: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
 
 SECTOR_BYTES: Final = 512
-"""What a disk writes whole or not at all."""
+"""The unit that a disk writes atomically."""
 
 
 class DeniedError(OSError):
-    """The system denies a file (too many are open, the directory is read-only): nothing has changed, and what is open goes on."""
+    """The OS denied access to a file (too many open files, read-only directory). Nothing changed, and open files still work."""
 
 
 def refusal(error: OSError, what: str) -> DiskFullError | None:
-    """Return what is told where an error has changed nothing, and the same may succeed later; None for any other one."""
+    """Translate an error that changed nothing and may be transient. Return None for any other error."""
     if isinstance(error, DeniedError):
         return NoFileError(f"{what}: {error.strerror}")
     return DiskFullError(f"{what}: the disk is full") if error.errno in _FULL else None
@@ -46,80 +46,80 @@ class AppendFile(Protocol):
     """A file open for appending. Every call may raise OSError."""
 
     def append(self, data: bytes) -> None:
-        """Add data at the end; where it raises, any part of the data may be there."""
+        """Append data. After an error, any part of it may have been written."""
 
     def sync(self) -> None:
-        """Make the content durable; where it raises, nothing is known of what the disk holds of it."""
+        """Make the content durable. After an error, the content on disk is unknown."""
 
     def descriptor(self) -> int | None:
-        """Return what fdatasync(2) can be called with in the place of `sync`; None where there is no such thing."""
+        """Return a descriptor for calling fdatasync(2) instead of `sync`, or None if there is none."""
 
     def truncate(self, size: int) -> None:
-        """Cut the file to ``size`` bytes, durable with the next sync; what is appended next follows there."""
+        """Truncate the file to ``size`` bytes and continue appending there. Durable after the next sync."""
 
     def reserve(self, size: int) -> None:
-        """Make the file ``size`` bytes long, of zeros that appending replaces, and have the room for it where that can be had.
+        """Extend the file to ``size`` bytes of zeros, which appends overwrite, and allocate the space if possible.
 
-        A sync then need not write the file's length, which takes half its time.
+        A sync then need not update the file size, which halves its time.
         """
 
     def withdraw(self, size: int) -> None:
-        """Take back what was appended behind ``size`` bytes, as `truncate` does; the file stays as long as it was made."""
+        """Discard the data after ``size`` bytes like `truncate`, but keep the preallocated length."""
 
     def close(self) -> None:
-        """Let go of it, without a sync."""
+        """Close the file without syncing."""
 
 
 class Disk(Protocol):
-    """A directory whose subdirectories do not count. Every call may raise OSError; a file that is missing raises FileNotFoundError.
+    """A flat directory. Every call may raise OSError; a missing file raises FileNotFoundError.
 
-    What takes a file's name raises `DeniedError` where the system denies it. Several threads may call it at once, for different
-    files.
+    Methods that take a file name raise `DeniedError` if the OS denies access. Several threads may call them concurrently for
+    different files.
     """
 
     @property
     def path(self) -> str:
-        """What an operator knows it by."""
+        """The path, for messages."""
 
     def names(self) -> list[str]:
         """Return the names of the files, in any order."""
 
     def size(self, name: str) -> int:
-        """Return a file's length, bytes."""
+        """Return a file's size in bytes."""
 
     def read(self, name: str, offset: int, max_bytes: int) -> bytes:
-        """Return up to ``max_bytes`` from ``offset`` on; fewer only at the end of the file."""
+        """Read ``max_bytes`` at ``offset``; fewer only at the end of the file."""
 
     def create(self, name: str, reserve_bytes: int = 0) -> AppendFile:
-        """Open a new file; one of that name is emptied."""
+        """Create a file, truncating any existing one."""
 
     def open(self, name: str) -> AppendFile:
-        """Open a file to append behind what it holds."""
+        """Open an existing file for appending."""
 
     def replace(self, old: str, new: str) -> None:
-        """Give a file another name at once; one of that name is gone."""
+        """Rename a file atomically, replacing any existing one."""
 
     def remove(self, name: str) -> None:
         """Remove a file."""
 
     def sync(self) -> None:
-        """Make names durable: what was created, replaced and removed."""
+        """Make creations, renames and removals durable."""
 
 
 class DirectoryDisk:
-    """A directory of the file system. Raises OSError where it cannot be made."""
+    """A `Disk` on a real directory. Raises OSError if the directory cannot be created."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         if not directory.is_dir():
             directory.mkdir(parents=True, exist_ok=True)
-            parent = _opened_directory(directory.parent)
+            parent = _open_directory(directory.parent)
             try:
                 os.fsync(parent)
             finally:
                 os.close(parent)
-        # Held: a name that was changed must be made durable, however many files are open then.
-        self._descriptor = _opened_directory(directory)
+        # Kept open so that the directory can be synced even at the file descriptor limit.
+        self._descriptor = _open_directory(directory)
         weakref.finalize(self, os.close, self._descriptor)
 
     @property
@@ -129,16 +129,16 @@ class DirectoryDisk:
 
     def names(self) -> list[str]:
         """Return the names of the files, in any order."""
-        with _denials(), os.scandir(self._directory) as found:
+        with _translate_denials(), os.scandir(self._directory) as found:
             return [entry.name for entry in found if entry.is_file(follow_symlinks=False)]
 
     def size(self, name: str) -> int:
-        """Return a file's length, bytes."""
+        """Return a file's size in bytes."""
         return (self._directory / name).stat().st_size
 
     def read(self, name: str, offset: int, max_bytes: int) -> bytes:
-        """Return up to ``max_bytes`` from ``offset`` on; fewer only at the end of the file."""
-        with _denials():
+        """Read ``max_bytes`` at ``offset``; fewer only at the end of the file."""
+        with _translate_denials():
             descriptor = os.open(self._directory / name, os.O_RDONLY | os.O_CLOEXEC)
         try:
             data = os.pread(descriptor, max_bytes, offset)
@@ -155,30 +155,30 @@ class DirectoryDisk:
             os.close(descriptor)
 
     def create(self, name: str, reserve_bytes: int = 0) -> AppendFile:
-        """Open a new file, as long as ``reserve_bytes`` where that can be had; one of that name is emptied."""
-        with _denials():
+        """Create a file, truncating any existing one, and preallocate ``reserve_bytes`` if possible."""
+        with _translate_denials():
             file = _DescriptorFile(os.open(self._directory / name, _CREATE, 0o600), 0)
         file.reserve(reserve_bytes)
         return file
 
     def open(self, name: str) -> AppendFile:
-        """Open a file to append behind what it holds."""
-        with _denials():
+        """Open an existing file for appending."""
+        with _translate_denials():
             descriptor = os.open(self._directory / name, _CONTINUE)
         return _DescriptorFile(descriptor, os.fstat(descriptor).st_size)
 
     def replace(self, old: str, new: str) -> None:
-        """Give a file another name at once; one of that name is gone."""
-        with _denials():
+        """Rename a file atomically, replacing any existing one."""
+        with _translate_denials():
             (self._directory / old).replace(self._directory / new)
 
     def remove(self, name: str) -> None:
         """Remove a file."""
-        with _denials():
+        with _translate_denials():
             (self._directory / name).unlink()
 
     def sync(self) -> None:
-        """Make names durable: what was created, replaced and removed."""
+        """Make creations, renames and removals durable."""
         os.fsync(self._descriptor)
 
 
@@ -186,7 +186,7 @@ class _DescriptorFile:
     def __init__(self, descriptor: int, end: int) -> None:
         self._descriptor = descriptor
         self._end = end
-        # How long it was made.
+        # The preallocated length.
         self._length = end
 
     def append(self, data: bytes) -> None:
@@ -213,7 +213,7 @@ class _DescriptorFile:
     def reserve(self, size: int) -> None:
         if size <= self._end:
             return
-        # A file system that cannot, or a full disk: appending will tell. The length can be had all the same.
+        # Ignore an unsupported call or a full disk: appends will report that. The length can still be set.
         with suppress(OSError):
             if _reserve is not None:
                 _reserve(self._descriptor, self._end, size - self._end)
@@ -224,7 +224,7 @@ class _DescriptorFile:
     def withdraw(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
         if size < self._length:
-            # A hole takes no room.
+            # Restore the length as a hole, which needs no disk space.
             os.ftruncate(self._descriptor, self._length)
         self._end = size
 
@@ -232,13 +232,13 @@ class _DescriptorFile:
         os.close(self._descriptor)
 
 
-def _opened_directory(directory: Path) -> int:
+def _open_directory(directory: Path) -> int:
     return os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
 @contextmanager
-def _denials() -> Iterator[None]:
-    """Tell what the system denies from what the disk cannot."""
+def _translate_denials() -> Iterator[None]:
+    """Raise `DeniedError` for OS errors other than a missing file, an I/O error or a full disk."""
     try:
         yield
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Who a node is: its id, its boot number, its cluster; kept in the data directory."""
+"""Persistent node identity: node id, boot number and cluster id, stored in the data directory."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 _log = Logger()
 FILE_NAME: Final = "identity.json"
 _COPY_SUFFIX: Final = ".copy"
-"""Of what stands in for it where it is damaged."""
+"""Suffix of the backup copy, which is used if the file is corrupt."""
 
 _LOCK_NAME: Final = "lock"
 _UINT64_MAX: Final = (1 << 64) - 1
 REPLACED: Final = "another process runs as this node: nobody else would see what is written here"
 _HIGH_BOOT: Final = 1_000_000
-"""No node has started so often, and each start must have a higher number than those before."""
+"""Boot number suggested for a rebuilt identity. It must exceed that of every earlier start."""
 
 
 _Id = Annotated[int, msgspec.Meta(ge=1)]
@@ -41,10 +41,10 @@ class _Stored(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Identity:
-    """A node's identity, held open by one process at a time.
+    """A node's identity, locked by one process at a time.
 
-    ``directory``: the data directory; made where it is missing. Raises ConfigurationError: the directory cannot be used, is in use,
-    or holds a damaged identity or another one than the node is set up for; the text says what to do.
+    ``directory`` is the data directory, created if missing. Raises ConfigurationError if it is unusable or in use, or if its
+    identity is corrupt or does not match the settings.
     """
 
     def __init__(self, directory: Path, rng: random.Random, *, node_id: int = 0, expected_cluster: int = 0) -> None:
@@ -70,18 +70,18 @@ class Identity:
         except ConfigurationError:
             self._lock.close()
             raise
-        self.is_new = stored is None  # whether the directory was empty of an identity
-        # Each start writes the copy first.
+        self.is_new = stored is None  # whether the directory had no identity
+        # Each start writes the copy first; older versions do not write it.
         copied = _copied(self._path)
-        # Whether every start since the last one that wrote them has known manifests (`hypercache.persistence.manifest`): an older
-        # version may have changed the files that they name.
+        # Whether the manifests (`hypercache.persistence.manifest`) are valid. They are not if an older version, which does not
+        # maintain them, has run since.
         self.manifests_count = stored is None or (copied is not None and copied.boot >= stored.boot)
-        self.node_id = stored.node_id if stored else node_id or rng.randrange(1, _UINT64_MAX)  # given once, never 0
+        self.node_id = stored.node_id if stored else node_id or rng.randrange(1, _UINT64_MAX)  # assigned once, never 0
         self.expected_cluster = expected_cluster
-        self.boot = stored.boot + 1 if stored else 1  # one more at each start
+        self.boot = stored.boot + 1 if stored else 1  # incremented at each start
         self.cluster_id = stored.cluster_id if stored else 0  # 0 while the node belongs to no cluster
         self.clustered = stored.clustered if stored else False  # whether the cluster has ever had another member
-        # From where it is known that another process runs as this node, on a copy of the directory, and stays; else empty.
+        # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
         self.rival = ""
         if self._mark is None:
             self.give_way("this machine")
@@ -92,36 +92,36 @@ class Identity:
             raise
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
-        """Belong to a cluster from now on, durably.
+        """Durably record membership of a cluster.
 
-        ``joined``: whether others let this node in: it never founds that cluster again. Raises ConfigurationError where it cannot
-        be written.
+        ``joined`` means that other members admitted this node, so it must never bootstrap that cluster again. Raises
+        ConfigurationError if the write fails.
         """
         self.cluster_id = cluster_id
         self.clustered = self.clustered or joined
         self._write()
 
     def leave_cluster(self) -> None:
-        """Belong to no cluster from now on, durably, but expect to be let into the same one again.
+        """Durably leave the cluster, expecting to rejoin the same one.
 
-        Raises ConfigurationError where it cannot be written.
+        Raises ConfigurationError if the write fails.
         """
         self.expected_cluster = self.cluster_id
         self.cluster_id = 0
         self._write()
 
     def note_members(self) -> None:
-        """Know from now on that the cluster has other members, durably. Raises ConfigurationError where it cannot be written."""
+        """Durably record that the cluster has other members. Raises ConfigurationError if the write fails."""
         self.clustered = True
         self._write()
 
     @property
     def write_refusal(self) -> str:
-        """The error line to writes of clients; empty where they are taken."""
+        """The error reply for client writes; empty if writes are accepted."""
         return f"READONLY {REPLACED}" if self.rival else ""
 
     def give_way(self, rival: str) -> None:
-        """Take note that another process runs as this node, and stays: nobody else would see what is written here."""
+        """Become read-only because a duplicate of this node is running: writes here would not be replicated."""
         if not self.rival:
             self.rival = rival
             _log.critical(
@@ -132,13 +132,13 @@ class Identity:
             )
 
     def close(self) -> None:
-        """Let another process have the directory, or a copy of it."""
+        """Release the locks on the directory and its copies."""
         self._lock.close()
         if self._mark is not None:
             self._mark.close()
 
     def _write(self) -> None:
-        # Beside and renamed, all durable, so that a crash leaves the old or the new one, whole.
+        # Write a temporary file, sync and rename it, so that a crash leaves either the old or the new content.
         data = msgspec.json.encode(_Stored(self.node_id, self.boot, self.cluster_id, self.clustered))
         beside = self._path.with_suffix(".new")
         try:
@@ -158,11 +158,10 @@ class Identity:
 
 
 def check_directory(directory: Path, node_id: int = 0, expected_cluster: int = 0) -> int:
-    """Look whether a data directory can be a node's; nothing is changed, and a node may be using it.
+    """Validate a data directory without changing it. A node may be running on it.
 
-    ``node_id``: the id that the node is set up for; 0 for any. ``expected_cluster``: the cluster that it is set up for; 0 for any.
-    Returns the cluster that it belongs to; 0 for none. Raises ConfigurationError where it cannot be written to, or holds a damaged
-    identity or another one.
+    ``node_id`` and ``expected_cluster`` are the configured ids; 0 for any. Returns the directory's cluster id, 0 for none. Raises
+    ConfigurationError if the directory is not writable, or its identity is corrupt or does not match.
     """
     there = next(path for path in (directory, *directory.absolute().parents) if path.exists())
     if not there.is_dir() or not os.access(there, os.W_OK | os.X_OK):
@@ -173,7 +172,7 @@ def check_directory(directory: Path, node_id: int = 0, expected_cluster: int = 0
 
 
 def _read(path: Path, node_id: int, expected_cluster: int, *, warn: Callable[..., None] | None = None) -> _Stored | None:
-    """Return the identity that is stored, None where there is none, and hold the settings against it."""
+    """Return the stored identity, or None, after checking it against the settings."""
     try:
         stored = msgspec.json.decode(path.read_bytes(), type=_Stored)
     except FileNotFoundError:
@@ -193,25 +192,25 @@ def _read(path: Path, node_id: int, expected_cluster: int, *, warn: Callable[...
 
 
 def _require_nobody(path: Path) -> None:
-    """See that nothing beside an identity that is missing is a node's."""
+    """Raise if the identity file is missing although the directory holds a node's data."""
     owner = _owner(path.parent)
     if owner is not None:
         raise ConfigurationError(f"{path} is missing, and what is kept beside it is node {owner[0]}'s; {_way_out(path)}")
 
 
 def _way_out(path: Path) -> str:
-    """Return what an operator can do whose identity is lost."""
+    """Return advice for the operator on a lost identity."""
     owner = _owner(path.parent)
     if _copied(path) is not None:
         return f"copy {path.with_suffix(_COPY_SUFFIX)} to it"
     if owner is None:
         return "restore it, or remove it to start as a new node"
-    # That the cluster has others is the careful guess.
+    # Assuming that the cluster has other members is the safe choice.
     return f"restore it, or have it hold {msgspec.json.encode(_Stored(owner[0], _HIGH_BOOT, owner[1], True)).decode()}"
 
 
 def _copied(path: Path) -> _Stored | None:
-    """Return what the copy of an identity says; None where it says nothing."""
+    """Return the identity in the backup copy, or None if that is unreadable."""
     try:
         return msgspec.json.decode(path.with_suffix(_COPY_SUFFIX).read_bytes(), type=_Stored)
     except (OSError, msgspec.DecodeError):
@@ -226,7 +225,7 @@ def _owner(directory: Path) -> tuple[int, int] | None:
 
 
 def _compare(setting: str, wanted: int, stored: int, directory: Path) -> None:
-    """Hold a setting against what the data directory says; 0 says nothing."""
+    """Check a setting against the stored value. 0 matches anything."""
     if not 0 <= wanted <= _UINT64_MAX:
         raise ConfigurationError(f"{setting} = {wanted} is no id: it must be below 2 to the 64th")
     if wanted and stored and wanted != stored:

@@ -1,7 +1,7 @@
-"""What waits for the disk, so that the loop need not (`hypercache.raft_driver.contracts.Journal`).
+"""Disk I/O off the event loop (`hypercache.raft_driver.contracts.Journal`).
 
-A thread can do any work, but hands the interpreter's lock to and fro with the loop, which costs more than a small write does. So
-what fits into the page cache at once is written by the loop, and the kernel alone syncs it (`hypercache.persistence.aio_fsync`).
+A thread can do any work, but passing the GIL back and forth costs more than a small write. So the loop itself does small writes to
+the page cache, and the kernel syncs them asynchronously (`hypercache.persistence.aio_fsync`).
 """
 
 from __future__ import annotations
@@ -31,27 +31,27 @@ if TYPE_CHECKING:
 
 
 class Storage(Protocol):
-    """What is written to: `hypercache.raft_driver.contracts.Storage` is one, whose batches are readies."""
+    """The target of journal writes, such as `hypercache.raft_driver.contracts.Storage`, whose batches are Raft `Ready`s."""
 
     def write(self, batch: Any, /) -> None:
         """Write a batch and make it durable."""
 
     def append(self, batch: Any, /) -> int | None:
-        """Write a batch into the page cache; return what is to be made durable then, None where `write` must do it all."""
+        """Write a batch to the page cache and return the descriptor to sync. Return None if `write` must be used instead."""
 
     def synced(self, error: BaseException | None) -> None:
-        """Take note that what was appended is durable, or why it is not."""
+        """Handle the result of syncing an appended batch."""
 
 
 class JournalThread:
-    """Does blocking work in order, in a thread of its own; who handed it in hears of it on the loop."""
+    """Runs blocking jobs in order on one thread, and calls their callbacks on the event loop."""
 
     _log = Logger()
 
     def __init__(self, reactor: IReactorFromThreads, name: str = "journal") -> None:
         self._reactor = reactor
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
-        # What is done and not told yet; whoever finds it empty wakes the loop, which takes all of it.
+        # Finished jobs whose callbacks are pending. The first one wakes the loop, which handles all of them.
         self._finished: deque[tuple[Done, Any, BaseException | None]] = deque()
         self._lock = threading.Lock()
         self._waking = False
@@ -61,9 +61,9 @@ class JournalThread:
         self._thread.start()
 
     def run(self, work: Callable[[], Any], done: Done) -> None:
-        """Do work after all that was handed in before; then call ``done`` on the loop with its result, or what it raised.
+        """Queue a job. ``done`` is called on the loop with its result or exception.
 
-        Raises BusyError: `RAFT_JOURNAL_JOBS_MAX_COUNT` wait already, or it is stopped.
+        Raises BusyError if `RAFT_JOURNAL_JOBS_MAX_COUNT` jobs are waiting or the thread is stopped.
         """
         if self._stopped or self._pending >= RAFT_JOURNAL_JOBS_MAX_COUNT:
             raise BusyError("the journal is stopped" if self._stopped else f"{self._pending} jobs wait for the disk")
@@ -72,15 +72,15 @@ class JournalThread:
 
     @property
     def idle(self) -> bool:
-        """Whether all that was handed in is done and told."""
+        """Whether all jobs have finished and their callbacks have run."""
         return not self._pending
 
     def write(self, storage: Storage, batch: Any, done: Done) -> None:
-        """Do ``storage.write(batch)``, as `run` does."""
+        """Queue ``storage.write(batch)`` like `run`."""
         self.run(partial(storage.write, batch), done)
 
     def stop(self) -> None:
-        """Wait for what is being done, do no more, and call nobody any more."""
+        """Wait for the running job, then drop the remaining jobs and callbacks."""
         self._stopped = True
         self._jobs.put(None)
         self._thread.join()
@@ -88,37 +88,37 @@ class JournalThread:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None and not self._stopped:
             work, done = job
-            result, fault = None, None
+            result, failure = None, None
             try:
                 result = work()
-            except BaseException as error:  # noqa: BLE001 - whatever it is, it is for who handed it in
-                fault = error
+            except BaseException as error:  # noqa: BLE001 - passed to the callback
+                failure = error
             with self._lock:
-                self._finished.append((done, result, fault))
+                self._finished.append((done, result, failure))
                 wake, self._waking = not self._waking, True
             if wake and not self._stopped:
                 self._reactor.callFromThread(self._tell)
-            # Nothing of it is kept alive while the next one is waited for.
-            del job, work, done, result, fault
+            # Release the references while waiting for the next job.
+            del job, work, done, result, failure
 
     def _tell(self) -> None:
         with self._lock:
             finished = list(self._finished)
             self._finished.clear()
             self._waking = False
-        for done, result, fault in finished:
+        for done, result, failure in finished:
             self._pending -= 1
             if self._stopped:
                 return
             try:
-                done(result, fault)
-            except Exception:  # noqa: BLE001 - the next one must hear of its own
+                done(result, failure)
+            except Exception:  # noqa: BLE001 - the remaining callbacks must still run
                 self._log.failure("what waited for the disk failed")
 
 
 @implementer(IReadDescriptor)
 class KernelJournal:
-    """Has the kernel sync what the loop has written, and a thread do all else; one at a time, in order."""
+    """Journal that syncs small writes through kernel AIO and runs other jobs on a thread, one at a time and in order."""
 
     _log = Logger()
 
@@ -126,35 +126,35 @@ class KernelJournal:
         self._reactor = reactor
         self._sync = sync
         self._thread = JournalThread(reactor, name)
-        # Of the write that the kernel syncs: where it is, and who hears of it.
+        # Storage and callback of the write that the kernel is syncing.
         self._syncing: tuple[Storage, Done] | None = None
-        # What must wait for that.
-        self._behind: list[tuple[Callable[[], Any], Done]] = []
+        # Jobs waiting for that sync.
+        self._deferred_jobs: list[tuple[Callable[[], Any], Done]] = []
         self._stopped = False
-        # It cannot after all.
-        self._refused = False
+        # Set if AIO turns out to be unsupported.
+        self._unsupported = False
         reactor.addReader(self)
 
     def run(self, work: Callable[[], Any], done: Done) -> None:
-        """Do work after all that was handed in before; then call ``done`` on the loop with its result, or what it raised.
+        """Queue a job. ``done`` is called on the loop with its result or exception.
 
-        Raises BusyError: `RAFT_JOURNAL_JOBS_MAX_COUNT` wait already, or it is stopped.
+        Raises BusyError if `RAFT_JOURNAL_JOBS_MAX_COUNT` jobs are waiting or the journal is stopped.
         """
         if self._syncing is None:
             self._thread.run(work, done)
-        elif len(self._behind) >= RAFT_JOURNAL_JOBS_MAX_COUNT:
-            raise BusyError(f"{len(self._behind)} jobs wait for the disk")
+        elif len(self._deferred_jobs) >= RAFT_JOURNAL_JOBS_MAX_COUNT:
+            raise BusyError(f"{len(self._deferred_jobs)} jobs wait for the disk")
         else:
-            self._behind.append((work, done))
+            self._deferred_jobs.append((work, done))
 
     def write(self, storage: Storage, batch: Any, done: Done) -> None:
-        """Do ``storage.write(batch)``, as `run` does, without the thread where it is small and nothing is before it."""
-        if self._syncing is not None or self._refused or self._stopped or not self._thread.idle:
+        """Queue ``storage.write(batch)`` like `run`, bypassing the thread if the batch is small and the journal is idle."""
+        if self._syncing is not None or self._unsupported or self._stopped or not self._thread.idle:
             self.run(partial(storage.write, batch), done)
             return
         try:
             descriptor = storage.append(batch)
-        except Exception as error:  # noqa: BLE001 - whatever it is, it is for who handed it in, and not before this has returned
+        except Exception as error:  # noqa: BLE001 - passed to the callback, asynchronously
             self._reactor.callLater(0, self._tell, done, error)
             return
         if descriptor is None:
@@ -163,30 +163,30 @@ class KernelJournal:
         try:
             self._sync.start(descriptor)
         except OSError as error:
-            # A file system that knows no such thing, or a kernel: the thread can do it.
-            self._refused = True
+            # The file system or the kernel does not support it: fall back to the thread.
+            self._unsupported = True
             self._log.warn("the kernel does not sync the log by itself ({reason}): a thread does", reason=error)
-            self._thread.run(partial(os.fdatasync, descriptor), lambda _, fault: self._synced(storage, done, fault))
+            self._thread.run(partial(os.fdatasync, descriptor), lambda _, failure: self._synced(storage, done, failure))
         else:
             self._syncing = storage, done
 
-    def _synced(self, storage: Storage, done: Done, fault: BaseException | None) -> None:
+    def _synced(self, storage: Storage, done: Done, failure: BaseException | None) -> None:
         try:
-            storage.synced(fault)
+            storage.synced(failure)
         except StorageError as error:
-            fault = error
-        self._tell(done, fault)
+            failure = error
+        self._tell(done, failure)
 
-    def _tell(self, done: Done, fault: BaseException | None) -> None:
+    def _tell(self, done: Done, failure: BaseException | None) -> None:
         if self._stopped:
             return
         try:
-            done(None, fault)
+            done(None, failure)
         except Exception:  # noqa: BLE001 - see `JournalThread`
             self._log.failure("what waited for the disk failed")
 
     def stop(self) -> None:
-        """Wait for what is being done, do no more, and call nobody any more."""
+        """Wait for the running job, then drop the remaining jobs and callbacks."""
         self._stopped = True
         self._reactor.removeReader(self)
         if self._syncing is not None:
@@ -194,41 +194,41 @@ class KernelJournal:
             with suppress(OSError):
                 self._sync.end()
         self._thread.stop()
-        self._behind.clear()
+        self._deferred_jobs.clear()
         self._sync.close()
 
     # IReadDescriptor
 
     def fileno(self) -> int:
-        """Return what can be read when a sync has ended."""
+        """Return the eventfd that signals a completed sync."""
         return self._sync.eventfd
 
     def doRead(self) -> None:
-        """Tell of the sync that has ended, and go on with what waited for it."""
+        """Report the completed sync and start the jobs that waited for it."""
         if self._syncing is None:
             return
         storage, done = self._syncing
         self._syncing = None
-        fault: OSError | None = None
+        failure: OSError | None = None
         try:
             self._sync.end()
         except OSError as error:
-            fault = error
-        behind, self._behind = self._behind, []
-        for work, told in behind:
-            self._thread.run(work, told)
-        self._synced(storage, done, fault)
+            failure = error
+        jobs, self._deferred_jobs = self._deferred_jobs, []
+        for work, callback in jobs:
+            self._thread.run(work, callback)
+        self._synced(storage, done, failure)
 
     def logPrefix(self) -> str:
         """Return the name in log lines."""
         return "KernelJournal"
 
     def connectionLost(self, reason: Failure) -> None:
-        """Nothing more is heard: the reactor stops."""
+        """Do nothing: the reactor is stopping."""
 
 
 def make_journal(reactor: Any) -> JournalThread | KernelJournal:
-    """Return a journal for a log: with the kernel's help where the platform gives it."""
+    """Return a `KernelJournal` if the platform supports it, otherwise a `JournalThread`."""
     try:
         sync = KernelSync()
     except OSError:

@@ -1,7 +1,7 @@
-"""What must be in a directory of logs and snapshots, kept beside it: no log can tell that its end, or all of it, is missing.
+"""Manifest of the files that a log directory must contain. A log alone cannot reveal that its tail or all of it is lost.
 
-It names files and how long each is at least. What is appended to has its length from the beginning (`AppendFile.reserve`), so that
-a write costs nothing here. After a crash what it says is true; after a file was taken away, emptied or cut short it is not.
+The manifest lists files with their minimum sizes. Active segments are preallocated (`AppendFile.reserve`), so appends never update
+it. It still holds after a crash, but not after a file was deleted, emptied or truncated.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ _NUMBER: Final = re.compile(r"\d+")
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """The least length of each file, bytes, by name."""
+    """Minimum size in bytes of each file, by name."""
 
     snapshot: dict[str, int] = {}
     log: dict[str, int] = {}
 
 
 class Manifest:
-    """The files of one directory. Several threads may write it.
+    """The manifest of one directory. Thread-safe.
 
-    ``current``: whether it tells of the files as they are (`Identity.manifests_count`); else it is removed. Raises LogDamagedError
-    where it cannot be read, OSError where the disk failed.
+    If ``current`` is False (`Identity.manifests_count`), an existing manifest is outdated and is removed. Raises LogDamagedError if
+    it is corrupt, and OSError on a disk error.
     """
 
     def __init__(self, disk: Disk, name: str, advice: str | None = None, *, current: bool = True) -> None:
         self._disk = disk
         self._name = name
-        # What the operator can do where a file is missing; None for going on without.
+        # Advice for the operator on a missing file.
         self._advice = advice or f"restore it from a copy, or remove {self.path} to go on with what is left"
         self._lock = threading.Lock()
         self._files = _Files()
@@ -53,40 +53,39 @@ class Manifest:
 
     @property
     def path(self) -> str:
-        """Where it is."""
+        """The manifest's path."""
         return f"{self._disk.path}/{self._name}"
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing must be there."""
+        """Whether it lists no files."""
         return not (self._files.log or self._files.snapshot)
 
     def require(self, disk: Disk, *, since: int = 0) -> None:
-        """Hold the directory against what must be in it.
+        """Check a directory against the manifest.
 
-        Raises LogDamagedError where a file is missing, or shorter than it was, OSError where the disk failed.
+        Raises LogDamagedError if a file is missing or too short, and OSError on a disk error.
         """
         names = disk.names()
         for kind, files in (("snapshot-", self._files.snapshot), ("log-", self._files.log)):
             last = max((_rank(name) for name in names if name.startswith(kind) and name.endswith(".hc")), default=())
-            for name, least_bytes in files.items():
+            for name, min_bytes in files.items():
                 rank = _rank(name)
                 if kind == "log-" and rank[0] < since:
                     continue
                 if last > rank == max(map(_rank, files)):
-                    # Another one took its place, and a crash came before that was written down.
+                    # A newer file replaced this one, and the process crashed before updating the manifest.
                     continue
                 size = disk.size(name) if name in names else 0
-                if size < least_bytes:
-                    what = f"it had {least_bytes} bytes and has {size}" if name in names else "the file is missing"
+                if size < min_bytes:
+                    what = f"it had {min_bytes} bytes and has {size}" if name in names else "the file is missing"
                     raise LogDamagedError(f"{disk.path}/{name}", size, f"{what}; {self._advice}")
 
     def keep(self, *, snapshot: Mapping[str, int] | None = None, log: Mapping[str, int] | None = None) -> bool:
-        """Name other files from now on, durably. They are so long durably, and the last one is cut to less only when this says so.
+        """Durably replace the listed files. They must already have these sizes on disk, and may shrink only after an update.
 
-        ``snapshot``: the least length of each snapshot by name; None for those that are named now. Returns whether it does; False
-        where the disk is full or denies a file: then it says what it said before, which does no harm. Raises OSError where the disk
-        failed.
+        ``snapshot`` and ``log`` map file names to minimum sizes; None keeps the current list. Returns False if the disk is full or
+        access is denied, in which case the old manifest remains, which is harmless. Raises OSError on a disk error.
         """
         with self._lock:
             files = self._files
@@ -102,7 +101,7 @@ class Manifest:
             return True
 
     def forget(self) -> None:
-        """Remove it: nothing must be there. Raises OSError where it cannot be removed."""
+        """Remove the manifest. Raises OSError on failure."""
         with self._lock:
             if self._name in self._disk.names():
                 self._disk.remove(self._name)
@@ -110,18 +109,18 @@ class Manifest:
             self._files = _Files()
 
     def _write(self, files: _Files) -> None:
-        # Beside and renamed, both durable, so that a crash leaves the old or the new one, whole.
-        beside = self._name + ".part"
-        file = self._disk.create(beside)
+        # Write a temporary file, sync and rename it, so that a crash leaves either the old or the new content.
+        temporary = self._name + ".part"
+        file = self._disk.create(temporary)
         try:
             file.append(msgspec.json.encode(files))
             file.sync()
         finally:
             file.close()
-        self._disk.replace(beside, self._name)
+        self._disk.replace(temporary, self._name)
         self._disk.sync()
 
 
 def _rank(name: str) -> tuple[Any, ...]:
-    """Return the numbers in a file's name: the later file has the higher ones."""
+    """Return the numbers in a file name, as a key that sorts newer files last."""
     return tuple(map(int, _NUMBER.findall(name)))

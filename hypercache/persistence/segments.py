@@ -1,6 +1,6 @@
-"""The files of a log: one is appended to, those before it are whole (docs/internals/durability.md).
+"""Segmented log files: only the last segment is appended to (docs/internals/durability.md).
 
-Raft's log and that of a node's own stores have this in common. What is in their files differs, and what is promised of it.
+Base of the Raft log and the store log, which differ in their records and durability guarantees.
 """
 
 from __future__ import annotations
@@ -21,43 +21,43 @@ def segment_name(number: int) -> str:
 
 
 def segment_numbers(names: Iterable[str]) -> list[int]:
-    """Return the numbers of the segments among file names, ascending."""
+    """Return the segment numbers found in a list of file names, ascending."""
     return sorted(int(found[1]) for name in names if (found := _NAME.fullmatch(name)))
 
 
 class SegmentedLog:
-    """The segments of a log. What raises OSError leaves the disk in a state that is not known."""
+    """The segments of a log. After an OSError the state of the disk is unknown."""
 
     def __init__(self, disk: Disk, segment_bytes: int, found: Iterable[tuple[int, int]]) -> None:
         self._disk = disk
-        self._segment_bytes = segment_bytes  # a batch that is longer gets a segment of its own
-        # By number, ascending, what the log must know of each.
+        self._segment_bytes = segment_bytes  # a larger batch gets its own segment
+        # One subclass-defined value per segment number, ascending.
         self._segments = dict(found)
         self._file: AppendFile | None = None
-        # Where the head of the last one ends, and where its next batch goes.
+        # Offsets in the last segment: the end of its header, and the position of the next batch.
         self._head_end = self.end = 0
 
     @property
     def number(self) -> int:
-        """The number of the last one; 0 for none."""
+        """The number of the last segment; 0 for none."""
         return next(reversed(self._segments), 0)
 
     @property
     def name(self) -> str:
-        """The file name of the last one."""
+        """The file name of the last segment."""
         return segment_name(self.number)
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of segments."""
         return len(self._segments)
 
     def has_room(self, size: int) -> bool:
-        """Whether a batch of so many bytes, its end included, belongs into the last one."""
+        """Return whether a batch of ``size`` bytes, including its end marker, goes into the last segment."""
         return self.end + size <= self._segment_bytes or self.end == self._head_end
 
     def drop_before(self, number: int) -> None:
-        """Remove the segments before the one of that number; what is denied now is done next time."""
+        """Remove the segments before ``number``. If access is denied, the next call retries."""
         gone = [each for each in self._segments if each < number]
         if not gone:
             return
@@ -67,16 +67,16 @@ class SegmentedLog:
                 del self._segments[each]
         self._disk.sync()
 
-    # For the logs
+    # For subclasses
 
     def _follow(self, number: int, head: bytes, known: int) -> None:
-        """Begin another one with a head, durably; the one before is whole then.
+        """Finish the current segment and durably start a new one with the header ``head``.
 
-        Raises DiskFullError: it does not fit, or is denied (NoFileError); the one before remains the last.
+        Raises DiskFullError, or NoFileError if access is denied; the current segment then remains the last.
         """
         name = segment_name(number)
         try:
-            # First there is another file, empty: only then may the one before end where its last batch does.
+            # The new, empty file must exist before the previous one may be trimmed to its last batch.
             file = self._disk.create(name, self._segment_bytes)
             self._disk.sync()
         except OSError as error:
@@ -87,7 +87,7 @@ class SegmentedLog:
             file.sync()
         except OSError as error:
             if refusal(error, name) is not None:
-                # It stays, and is none: it is begun anew when there is room.
+                # Leave an empty file, which does not count as a segment and is reused once there is space.
                 file.truncate(0)
                 file.sync()
                 file.close()
@@ -99,19 +99,19 @@ class SegmentedLog:
         self._head_end = self.end = len(head)
 
     def _finish(self) -> None:
-        """Make the last segment end where its last batch does, durably."""
+        """Durably trim the last segment to the end of its last batch."""
         if self._file is not None:
             self._file.truncate(self.end)
             self._file.sync()
 
     @property
     def _opened(self) -> AppendFile:
-        """The file of the last one."""
+        """The open file of the last segment."""
         assert self._file is not None, "a log is begun or resumed first"
         return self._file
 
     def _add(self, data: bytes) -> OSError | None:
-        """Append all of it, or nothing where the disk is full; return that error then. Nothing is made durable."""
+        """Append data without syncing. If the disk is full, append nothing and return the error."""
         file = self._opened
         try:
             file.append(data)
@@ -124,7 +124,7 @@ class SegmentedLog:
         return None
 
     def _refuse(self, error: OSError, what: str) -> NoReturn:
-        """Raise what is told of an error that has changed nothing, or else the error."""
+        """Raise the translation of a harmless error (see `translate_error`), or else the error itself."""
         refused = refusal(error, f"{self._disk.path}/{what}")
         if refused is None:
             raise error

@@ -1,9 +1,8 @@
-"""Whether the end of the log was torn by a crash, or is damaged (docs/internals/durability.md).
+"""Distinguishes a torn write at the end of a log from corruption (docs/internals/durability.md).
 
-What is appended at once is a batch, which a LogBatch ends. The next batch is appended only once the one before is durable, so a
-crash can have torn only the last one. A disk writes whole sectors or not at all, so what is missing of it is cut off, or is zeros
-for whole sectors. A batch that is there from its beginning to its end, without such a hole, was written whole, and may have been
-acknowledged.
+Data is appended in batches, each ended by a LogBatch marker. A batch is appended only after the previous one is durable, so a crash
+can tear only the last. Sector writes are atomic, so the missing data is either truncated or whole sectors of zeros. A batch that is
+present from start to end without such a hole was written completely, and may have been acknowledged.
 """
 
 from __future__ import annotations
@@ -20,44 +19,45 @@ from hypercache.wire.messages import LogBatch
 _ZEROS: Final = bytes(1 << 16)
 _BATCH_END_HEAD: Final = LogBatch(0).encode_frame()[: HEADER_BYTES - 4]
 AMBIGUOUS: Final = bytes(SECTOR_BYTES // 2 - 1)
-"""A batch that holds this could have a sector that is all zeros, or would be with one bit flipped."""
+"""A batch that contains this run of zeros could have an all-zero sector, perhaps after one flipped bit."""
 
 
 def is_torn(data: bytes, begin: int, bad: int) -> bool:
-    """Whether the last batch of a log was never durable, so that what is bad in it may be cut off.
+    """Return whether the log's last batch was never durable, so that its bad part may be truncated.
 
-    ``data`` is the file from ``begin`` on, where the batch begins; at ``bad`` in it begins the first record that cannot be read.
+    ``data`` is the file's content from ``begin``, the batch's offset. ``bad`` is the position in ``data`` of the first unreadable
+    record.
     """
     end = content_end(data)
     if end <= bad:
         return True
-    whole = 0
-    for found, says in _batch_ends(data, begin, bad):
-        if says > begin:
+    batch_end = 0
+    for found, claimed in _batch_ends(data, begin, bad):
+        if claimed > begin:
             return False
-        whole = found + BATCH_END_BYTES
-    if whole:
-        return end <= whole and _has_hole(data, begin, bad, whole)
+        batch_end = found + BATCH_END_BYTES
+    if batch_end:
+        return end <= batch_end and _has_hole(data, begin, bad, batch_end)
     if len(data) - bad < HEADER_BYTES:
         return True
     magic, version, kind, length, _ = HEADER.unpack_from(data, bad)
     if magic != MAGIC_NUMBER or version != BASE_VERSION or kind not in RECORD_TYPES:
         return end <= bad + HEADER_BYTES or _has_hole(data, begin, bad, bad + HEADER_BYTES)
     stop: int = bad + HEADER_BYTES + length
-    # A batch's own end carries nothing: without it, all of the batch is there.
+    # The end marker carries no data: if only it is damaged, the batch is complete.
     return kind == LogBatch.TYPE or end <= stop or _has_hole(data, begin, bad, stop)
 
 
 def is_unsynced(data: bytes, begin: int, bad: int, kinds: frozenset[tuple[int, int]]) -> bool:
-    """Whether the end of a log was never durable, of which several batches may have been appended without a sync in between.
+    """Like `is_torn`, for a log in which several batches may be appended between syncs.
 
-    Each of their ends names the place up to which the file was durable then. Arguments as for `is_torn`.
+    Each batch's end marker records the offset up to which the file was durable at that time.
     """
     end = content_end(data)
     if end <= bad:
         return True
     later = _durable_ends(data, bad)
-    if any(says > begin + bad for _, says in later):
+    if any(claimed > begin + bad for _, claimed in later):
         return False
     if len(data) - bad < HEADER_BYTES:
         return True
@@ -66,12 +66,12 @@ def is_unsynced(data: bytes, begin: int, bad: int, kinds: frozenset[tuple[int, i
     stop: int = bad + HEADER_BYTES + (length if known else 0)
     if later:
         return _has_hole(data, begin, bad, min(stop, later[0][0]))
-    # Where nothing follows, what is incomplete was being written; an end carries nothing.
+    # With no later batch, an incomplete record was still being written. An end marker carries no data.
     return end <= stop or (known and kind == LogBatch.TYPE) or _has_hole(data, begin, bad, stop)
 
 
 def content_end(data: bytes) -> int:
-    """Return where the zeros at the end begin. Blocks of them are compared whole: a segment has tens of megabytes of them."""
+    """Return the offset of the trailing zeros. Compares whole blocks, because a segment may have tens of megabytes of them."""
     end = len(data)
     while end >= len(_ZEROS) and data[end - len(_ZEROS) : end] == _ZEROS:
         end -= len(_ZEROS)
@@ -80,40 +80,40 @@ def content_end(data: bytes) -> int:
 
 
 def is_batch_end(data: bytes) -> bool:
-    """Whether what begins here was written as the end of a batch, even where it cannot be read."""
+    """Return whether the data starts like a batch end marker, even a damaged one."""
     return data.startswith(_BATCH_END_HEAD)
 
 
-def _batch_ends(data: bytes, begin: int, at: int) -> list[tuple[int, int]]:
-    """Return where in ``data`` batches end from ``at`` on, and the beginnings that their ends name.
+def _batch_ends(data: bytes, begin: int, pos: int) -> list[tuple[int, int]]:
+    """Return the position of each end marker from ``pos`` on, and the batch start that it names.
 
-    An end names this batch's beginning or a later one, before itself; any other is part of somebody's data.
+    A real marker names this batch's start or a later one, before its own position. Any other match is user data.
     """
     ends = []
-    while (at := data.find(_BATCH_END_HEAD, at)) >= 0:
-        payload = data[at + HEADER_BYTES : at + BATCH_END_BYTES]
-        checksum = int.from_bytes(data[at + HEADER_BYTES - 4 : at + HEADER_BYTES], "big")
-        says = int.from_bytes(payload, "big")
-        if len(payload) == BATCH_END_BYTES - HEADER_BYTES and crc32(payload) == checksum and begin <= says <= begin + at:
-            ends.append((at, says))
-        at += 1
+    while (pos := data.find(_BATCH_END_HEAD, pos)) >= 0:
+        payload = data[pos + HEADER_BYTES : pos + BATCH_END_BYTES]
+        checksum = int.from_bytes(data[pos + HEADER_BYTES - 4 : pos + HEADER_BYTES], "big")
+        claimed = int.from_bytes(payload, "big")
+        if len(payload) == BATCH_END_BYTES - HEADER_BYTES and crc32(payload) == checksum and begin <= claimed <= begin + pos:
+            ends.append((pos, claimed))
+        pos += 1
     return ends
 
 
-def _durable_ends(data: bytes, at: int) -> list[tuple[int, int]]:
-    """Return where batches end from ``at`` on, and up to where the file was durable by what these ends say."""
+def _durable_ends(data: bytes, pos: int) -> list[tuple[int, int]]:
+    """Return the position of each end marker from ``pos`` on, and the durable offset that it records."""
     found = []
-    while (at := data.find(_BATCH_END_HEAD, at)) >= 0:
-        payload = data[at + HEADER_BYTES : at + BATCH_END_BYTES]
-        checksum = int.from_bytes(data[at + HEADER_BYTES - 4 : at + HEADER_BYTES], "big")
+    while (pos := data.find(_BATCH_END_HEAD, pos)) >= 0:
+        payload = data[pos + HEADER_BYTES : pos + BATCH_END_BYTES]
+        checksum = int.from_bytes(data[pos + HEADER_BYTES - 4 : pos + HEADER_BYTES], "big")
         if len(payload) == BATCH_END_BYTES - HEADER_BYTES and crc32(payload) == checksum:
-            found.append((at, int.from_bytes(payload, "big")))
-        at += 1
+            found.append((pos, int.from_bytes(payload, "big")))
+        pos += 1
     return found
 
 
 def _has_hole(data: bytes, begin: int, start: int, stop: int) -> bool:
-    """Whether what the file's sectors between two places hold of this batch is zeros throughout one of them."""
+    """Return whether any sector between two positions is all zeros, as far as it belongs to this batch."""
     sector = (begin + start) // SECTOR_BYTES * SECTOR_BYTES - begin
     while sector < stop:
         part = data[max(sector, 0) : sector + SECTOR_BYTES]

@@ -1,1 +1,1 @@
-"""What a proxy does with the commands of its clients (docs/guide/proxy.md)."""
+"""The proxy: routing, read coalescing, hedging and caching (docs/guide/proxy.md)."""

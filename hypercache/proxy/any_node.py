@@ -1,4 +1,4 @@
-"""Commands that any cache node can run: those on stores of level raft, and those about what all members agree on."""
+"""Forwarding of commands that any cache node can run: those on Raft stores and on cluster metadata."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
-_NOBODY: Final = "CLUSTERDOWN no cache node can be reached; try again"
+_NO_NODE: Final = "CLUSTERDOWN no cache node can be reached; try again"
 
 
 class AnyNode:
-    """Has commands run by one cache node after the other, until one takes them.
+    """Tries the cache nodes in turn until one accepts the commands.
 
-    It prefers the node that answered last. A write that a node may have run is never sent to another one (consistency.md, rule 15).
+    It prefers the node that responded last. A write that may have run is never sent to another node (consistency.md, rule 15).
     """
 
     def __init__(
@@ -33,19 +33,19 @@ class AnyNode:
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
     ) -> None:
-        self._nodes = nodes  # returns the cache nodes that live
-        self._link_to = link_to  # returns the link to one; None where it cannot be reached
+        self._nodes = nodes  # returns the live cache nodes
+        self._link_to = link_to  # returns the link to a node, or None if it is unreachable
         self._clock = clock
-        self._timeout = timeout  # how long commands may take, in seconds
+        self._timeout = timeout  # time limit for commands, in seconds
         self._node = 0
         self.forwarding = Forwarding(link_to, self._again, timeout=timeout, tracer=tracer)
 
     def deadline(self) -> float:
-        """Return until when commands are tried that begin now, by the reactor's clock."""
+        """Return the deadline, in reactor time, for commands that start now."""
         return float(self._clock.seconds()) + self._timeout
 
     def send(self, session: Any, pieces: Sequence[Piece]) -> None:
-        """Have pieces run in their order; each is answered, now or later."""
+        """Forward commands in order. Each gets a reply, immediately or later."""
         node = self._chosen()
         if node:
             self.forwarding.send(node, session, pieces)
@@ -53,8 +53,8 @@ class AnyNode:
             self._again(session, list(pieces))
 
     def ask(self, session: Any, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
-        """Have one command run, and its reply given to ``done``."""
-        self.send(session, [Piece(entry, request, _Asked(done, self.deadline()), 0)])
+        """Forward one command and call ``done`` with its reply."""
+        self.send(session, [Piece(entry, request, _CallbackSink(done, self.deadline()), 0)])
 
     def _chosen(self) -> int:
         if self._node and self._link_to(self._node) is not None:
@@ -68,20 +68,20 @@ class AnyNode:
     def _again(self, session: Session, pieces: list[Piece]) -> None:
         wait = next_attempt(pieces, self._clock.seconds())
         if wait is None:
-            refuse(pieces, _NOBODY)
+            refuse(pieces, _NO_NODE)
             return
         self._clock.callLater(wait, self._resend, session, pieces, self._node)
 
     def _resend(self, session: Session, pieces: list[Piece], failed: int) -> None:
         if self._node == failed:
-            # Another one, where there is any.
+            # Switch to the next node, if there is one.
             nodes = self._nodes()
             self._node = self._linked(node for node in nodes if node > failed) or self._linked(nodes)
         self.send(session, pieces)
 
 
-class _Asked:
-    """Takes one reply."""
+class _CallbackSink:
+    """Reply sink that passes one reply to a callback."""
 
     __slots__ = ("_done", "call", "deadline")
 
@@ -95,5 +95,5 @@ class _Asked:
 
 
 def _not_here(entry: Command, request: list[bytes]) -> bytes:
-    """Never: it runs elsewhere."""
+    """Never called: a proxy does not run these commands locally."""
     raise AssertionError(f"{entry.name} is for another node")

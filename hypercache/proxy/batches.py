@@ -1,7 +1,7 @@
-"""Runs of commands on one key each, at a proxy that only sends them on: a GET may wait for the answer to another one of its key.
+"""Fast path of a forwarding-only proxy: batches of single-key commands, with coalescing of GETs of the same key.
 
-They are sent as every node sends them (`hypercache.routing.forwarded_batches`). When a GET may join another one is what
-`hypercache.proxy.reads` says, where single reads are looked at: here that costs a look-up each.
+Batches are sent as any node sends them (`hypercache.routing.forwarded_batches`). The coalescing rules are those of
+`hypercache.proxy.reads`, but here they cost only one lookup per GET.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 
 _HEADS_COUNT: Final = 1024
 _GET_HEADS: Final = tuple([b"*2\r\n$3\r\nGET\r\n$%d\r\n" % size for size in range(_HEADS_COUNT)])
-"""What stands before the key of a GET, by its length."""
+"""The encoded prefix of a GET, indexed by key length."""
 
 
 class ProxyBatch(ForwardedBatch):
-    """Commands of one run that one node is sent in one frame by a proxy."""
+    """The commands of one client batch that go to one node in one frame."""
 
     __slots__ = ("_batches", "_node", "_written")
 
@@ -56,10 +56,10 @@ class ProxyBatch(ForwardedBatch):
         super().__init__(session, entries, requests, pending, places)
         self._batches = batches
         self._node = node
-        self._written = written  # the keys that they write, where somebody is to know
+        self._written = written  # written keys, for invalidation
 
     def answered(self, answer: Message | RequestError) -> bool:
-        """Take the answer, where it is nothing but good news (`ForwardedBatch.answered`)."""
+        """Handle a plain successful response (`ForwardedBatch.answered`)."""
         if answer.__class__ is not CommandReply:
             return False
         self._batches.forwarding.delivered(self._node, self.session, self._written)
@@ -67,16 +67,16 @@ class ProxyBatch(ForwardedBatch):
 
 
 class Gets(ProxyBatch):
-    """GETs of one run that one node is sent in one frame, and for whose answers other clients' GETs may wait."""
+    """A forwarded batch of GETs whose replies other clients' GETs may share."""
 
     __slots__ = ("_joined", "keys", "lane", "number")
 
     keys: list[bytes]
-    lane: _Lane  # what others look into; they are in it until they are answered
-    number: int  # grows from one run to the next
+    lane: _Lane  # index of in-flight GETs by key; holds this batch until it is answered
+    number: int  # increases with each client batch
 
     def open(self, keys: list[bytes], lane: _Lane, number: int) -> None:
-        """Let others join them."""
+        """Register the keys so that other GETs can join."""
         self.keys = keys
         self.lane = lane
         self.number = number
@@ -84,49 +84,49 @@ class Gets(ProxyBatch):
         lane.update(dict.fromkeys(keys, self))
 
     def join(self, key: bytes, piece: Piece) -> None:
-        """Have a GET wait for the answer to that of its key among these."""
+        """Make a GET wait for this batch's reply for the same key."""
         self._joined.setdefault(self.keys.index(key), []).append(piece)
 
     def commands(self) -> bytes:
-        """Return the commands, encoded."""
+        """Return the encoded commands."""
         try:
             return b"".join([part for key in self.keys for part in (_GET_HEADS[len(key)], key, b"\r\n")])
         except IndexError:
             return super().commands()
 
     def pieces(self) -> list[Piece]:
-        """Return the commands one by one; nobody can join them any more."""
+        """Return the individual commands. No further GETs can join."""
         self._close()
         pieces = super().pieces()
-        for at, joined in self._joined.items():
-            pieces[at].sink = _Several(self._pending, joined, self._batches)
+        for index, joined in self._joined.items():
+            pieces[index].sink = _FanOutSink(self._pending, joined, self._batches)
         return pieces
 
     def answered(self, answer: Message | RequestError) -> bool:
-        """Take the answer, where it is nothing but good news, and for this client alone (`ForwardedBatch.answered`)."""
+        """Handle a plain successful response if no other GET has joined (`ForwardedBatch.answered`)."""
         if self._joined:
             return False
         self._close()
         return super().answered(answer)
 
     def _close(self) -> None:
-        # One that another run has opened meanwhile is closed with it: that costs a request, and nothing else.
+        # This may also remove a newer batch's entry for a key, which only costs an extra request.
         deque(map(self.lane.pop, self.keys, repeat(None)), 0)
 
 
 class Batches:
-    """What is under way of such runs."""
+    """Splits client batches by node and tracks the GETs in flight."""
 
     def __init__(self, forwarding: ProxyForwarding, get: Command, *, coalesce: bool) -> None:
         self.forwarding = forwarding
         self._get = get
-        self._coalesce = coalesce  # whether GETs of one key wait for each other's answer, in stores of level async
+        self._coalesce = coalesce  # whether GETs of the same key are coalesced in async stores
         self._lanes: dict[tuple[str, int], _Lane] = {}
-        # The same of what compiled code has sent (`hypercache/core/engine/forwarding.pxi`).
+        # Like `_lanes`, for GETs sent by the compiled core (`hypercache/core/engine/forwarding.pxi`).
         self._gathered: dict[tuple[str, int], dict[bytes, Any]] = {}
-        # `number`: of the last run.
-        # `joined`: how many GETs waited for another one's answer.
-        # `waiting`: how many wait now.
+        # `number`: sequence number of the last batch.
+        # `joined`: total number of coalesced GETs.
+        # `waiting`: coalesced GETs that are waiting now.
         self.number = self.joined = self.waiting = 0
 
     def run(
@@ -137,13 +137,13 @@ class Batches:
         pending: PendingBatch,
         primaries: Sequence[int],
     ) -> bool:
-        """Answer a run; return False, with nothing done, if it is of another kind. ``primaries`` holds the primary of each slot."""
+        """Forward a batch. Return False, with no effect, if it does not qualify. ``primaries`` has the primary of each slot."""
         store: Any = session.store
-        relaxed = self._coalesce and store.level == ASYNC
+        coalescing = self._coalesce and store.level == ASYNC
         if entries.count(self._get) != len(entries):
             return self._run_mixed(session, entries, requests, pending, primaries)
         keys = [request[1] for request in requests]
-        lane = self._lane(store.name, session.resp) if relaxed else {}
+        lane = self._lane(store.name, session.resp) if coalescing else {}
         if lane and self._join(session, requests, keys, pending, lane):
             return True
         if BRACE in b"".join(keys):
@@ -174,7 +174,7 @@ class Batches:
         pending: PendingBatch,
         primaries: Sequence[int],
     ) -> bool:
-        """Have commands on one key each answered."""
+        """Forward a batch of single-key commands that are not all GETs."""
         nodes = spread(entries, requests, primaries)
         if nodes is None:
             return False
@@ -187,27 +187,27 @@ class Batches:
     def _join(
         self, session: Session, requests: Sequence[list[bytes]], keys: Sequence[bytes], pending: PendingBatch, lane: _Lane
     ) -> bool:
-        """Have the GETs of a run wait for others that are under way, where all of them may.
+        """Coalesce a batch of GETs with in-flight ones, but only if all of them can join.
 
-        Where one must be sent, the others cost less in its frame than waiting does.
+        If one GET must be sent anyway, adding the others to its frame is cheaper than making them wait.
         """
         seen = session.seen
-        under_way: list[Gets] = []
+        in_flight: list[Gets] = []
         for key in keys:
             found = lane.get(key)
             if found is None or found.number <= seen:
                 return False
-            under_way.append(found)
+            in_flight.append(found)
         if self.waiting + len(keys) > FORWARDS_MAX_COUNT:
             return False
         self.waiting += len(keys)
         self.joined += len(keys)
-        for place, (found, key, request) in enumerate(zip(under_way, keys, requests, strict=True)):
+        for place, (found, key, request) in enumerate(zip(in_flight, keys, requests, strict=True)):
             found.join(key, Piece(self._get, request, pending, place))
         return True
 
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
-        """Let nobody join a read of keys that are written, as the write is answered and before anybody sees that."""
+        """Stop coalescing with in-flight reads of written keys. Call this before the client sees the write's reply."""
         lanes: dict[tuple[str, int], Any]
         for lanes in (self._lanes, self._gathered):
             for resp in (2, 3):
@@ -217,17 +217,17 @@ class Batches:
                         lane.pop(key, None)
 
     def flushes(self, store: str | None) -> None:
-        """Let nobody join a read of a store, or any, that was emptied, likewise."""
+        """Like `writes`, for a flush of one store or, with None, of all stores."""
         lanes: dict[tuple[str, int], Any]
         for lanes in (self._lanes, self._gathered):
             for (name, _), lane in lanes.items():
                 if store is None or name == store:
                     lane.clear()
 
-    # For compiled code
+    # Called by the compiled core
 
     def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
-        """Return what GETs that it sends may join, by their keys; None where none may."""
+        """Return the core's index of in-flight GETs by key, or None if coalescing does not apply."""
         if not self._coalesce or store.level != ASYNC:
             return None
         lane = self._gathered.get((store.name, resp))
@@ -236,7 +236,7 @@ class Batches:
         return lane
 
     def joins(self, count: int) -> bool:
-        """Have so many GETs wait for others; return whether they may."""
+        """Account for ``count`` coalesced GETs. Return False if too many are waiting."""
         if self.waiting + count > FORWARDS_MAX_COUNT:
             return False
         self.waiting += count
@@ -250,8 +250,8 @@ class Batches:
         return lane
 
 
-class _Several:
-    """Takes one reply for all who wait for it."""
+class _FanOutSink:
+    """Reply sink that delivers one reply to all coalesced GETs."""
 
     __slots__ = ("_batches", "_joined", "_pending", "call", "deadline")
 

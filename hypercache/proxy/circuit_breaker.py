@@ -1,4 +1,4 @@
-"""Nodes that do not answer, and how long they are left alone."""
+"""Per-node circuit breakers."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from hypercache.limits import (
 
 
 class _Trouble(msgspec.Struct):
-    """A node that failed."""
+    """Breaker state of a failing node."""
 
-    since: float  # when what failed first was begun, by the reactor's clock
-    failures: int  # how often it failed in a row
+    since: float  # reactor time at which the first failed request started
+    failures: int  # consecutive failures
     retries: int = 0  # failed trial requests since the breaker opened
-    until: float = 0.0  # it is left alone until then; 0 for not
-    tried: float = 0.0  # when the request was sent that tries it; 0 for none
+    until: float = 0.0  # the breaker is open until this time; 0 if closed
+    tried: float = 0.0  # when the half-open probe was sent; 0 for none
 
 
 class Breakers:
-    """One circuit breaker a node.
+    """One circuit breaker per node.
 
-    It opens after several failures in a row over at least `BREAKER_GRACE_SECONDS`. After the back-off one request may try the node
-    (half-open): another failure doubles the back-off, an answer closes the breaker. A short outage opens nothing, since forwarded
-    commands are retried.
+    A breaker opens after several consecutive failures over at least `BREAKER_GRACE_SECONDS`. After the back-off, one request probes
+    the node (half-open): a failure doubles the back-off, and a response closes the breaker. A short outage does not open it,
+    because forwarded commands are retried.
     """
 
     def __init__(
@@ -45,21 +45,21 @@ class Breakers:
         patience: float = FORWARD_TIMEOUT_SECONDS,
     ) -> None:
         self._seconds: Callable[[], float] = clock.seconds
-        self._failures = failures  # how many in a row; 0 leaves nobody alone
+        self._failures = failures  # consecutive failures that open a breaker; 0 disables them
         self._backoff = Backoff(backoff, max(backoff, backoff_max))
-        self._patience = patience  # how long the outcome of a request is waited for, in seconds
-        self.troubles: dict[int, _Trouble] = {}  # the nodes that have failed since they last answered
-        # `opened`: how often a node was left alone.
-        # `refused`: how many requests were not sent therefore.
+        self._patience = patience  # timeout of the half-open probe, in seconds
+        self.troubles: dict[int, _Trouble] = {}  # nodes that have failed since their last response
+        # `opened`: how often a breaker opened.
+        # `refused`: requests rejected by open breakers.
         self.opened = self.refused = 0
 
     def is_open(self, node: int) -> bool:
-        """Say whether a node is to be left alone now."""
+        """Return whether a node's breaker is open."""
         trouble = self.troubles.get(node)
         return trouble is not None and trouble.until > self._seconds()
 
     def allows(self, node: int) -> bool:
-        """Say whether a request may be sent to a node; to be asked once for each."""
+        """Return whether a request may be sent to a node. Call this once per request."""
         trouble = self.troubles.get(node)
         if trouble is None or not trouble.until:
             return True
@@ -67,13 +67,13 @@ class Breakers:
         if now < trouble.until:
             self.refused += 1
             return False
-        # The one that tries: the others wait for what becomes of it.
+        # This request is the probe. The breaker stays open for others until its outcome is known.
         trouble.tried = now
         trouble.until = now + self._patience
         return True
 
     def failed(self, node: int, began: float) -> None:
-        """Record that a request was not answered or could not be sent. It ``began`` at that time of the reactor's clock."""
+        """Record a request that got no response or could not be sent. ``began`` is its start in reactor time."""
         if not self._failures:
             return
         trouble = self.troubles.get(node)
@@ -92,12 +92,12 @@ class Breakers:
             trouble.until = now + self._backoff.delay(trouble.retries)
 
     def succeeded(self, node: int) -> None:
-        """Take note that a node answered, or that there is a new link to it."""
+        """Close a node's breaker after a response or a new link."""
         if node in self.troubles:
             del self.troubles[node]
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         return {
             "breakers_open": sum(self.is_open(node) for node in self.troubles),
             "breakers_opened": self.opened,

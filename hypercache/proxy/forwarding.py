@@ -1,4 +1,4 @@
-"""Commands on their way from a proxy: as every node forwards them, and with a circuit breaker for each node."""
+"""Command forwarding for proxies, with a circuit breaker per node."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _OPEN = "CLUSTERDOWN node {node}, which serves this key, does not answer; it is 
 
 
 class ProxyForwarding(Forwarding):
-    """Sends commands to the nodes that run them, except those whose breaker is open.
+    """Forwards commands to nodes, except to those whose breaker is open.
 
-    ``link_to`` returns None for an unreachable member. ``retry`` takes the pieces that may be tried again. ``wrote`` gets the
-    session and the written keys before anybody sees the node's answer. An attempt may take ``timeout`` seconds.
+    ``link_to`` returns None for an unreachable member. ``retry`` receives the commands that may be retried. ``wrote`` is called
+    with the session and the written keys before the client sees the reply. ``timeout`` limits each attempt, in seconds.
     """
 
     def __init__(
@@ -48,25 +48,25 @@ class ProxyForwarding(Forwarding):
         self._wrote = wrote
 
     def send(self, node: int, session: Session, pieces: Sequence[Piece], flags: int = 0) -> None:
-        """Have a node run pieces in their order, unless it is left alone (`Forwarding.send`)."""
+        """Forward commands in order, unless the node's breaker is open (`Forwarding.send`)."""
         if self._breakers.allows(node):
             super().send(node, session, pieces, flags)
         else:
             refuse(pieces, _OPEN.format(node=node))
 
     def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
-        """Have a node run commands of one run, unless it is left alone (`Forwarding.send_forwarded_batch`)."""
+        """Forward a batch, unless the node's breaker is open (`Forwarding.send_forwarded_batch`)."""
         if self._breakers.allows(node):
             super().send_forwarded_batch(node, forwarded_batch)
         else:
             refuse(forwarded_batch.pieces(), _OPEN.format(node=node))
 
     def way_to(self, node: int) -> PeerLink | None:
-        """Return the link to a node, unless it is left alone (`Forwarding.way_to`)."""
+        """Return the link to a node, unless its breaker is open (`Forwarding.way_to`)."""
         return self._linked(node) if self._breakers.allows(node) else None
 
     def delivered(self, node: int, session: Session, written: Collection[bytes]) -> None:
-        """Take note that a node has answered commands, among them writes of some keys (`Forwarding.delivered`)."""
+        """Record a node's response, and report the keys that it wrote (`Forwarding.delivered`)."""
         self._breakers.succeeded(node)
         if written:
             self._wrote(session, written)
@@ -78,7 +78,7 @@ class ProxyForwarding(Forwarding):
         return link
 
     def take(self, node: int, session: Session, pieces: list[Piece], answer: Message | RequestError) -> None:
-        """Take what a node made of pieces, and note whether it answers, and what was written."""
+        """Handle a node's response or failure: update its breaker and report the written keys."""
         if isinstance(answer, DeadlineError):
             self._breakers.failed(node, self._seconds() - self._timeout)
         elif isinstance(answer, LinkLostError):
@@ -97,5 +97,5 @@ def written_keys(pieces: Iterable[Piece]) -> set[bytes]:
     for piece in pieces:
         if "write" in piece.entry.flags:
             request = piece.request
-            written.update([request[at] for at in key_places(piece.entry, request)])
+            written.update([request[index] for index in key_places(piece.entry, request)])
     return written

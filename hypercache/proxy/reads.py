@@ -1,4 +1,4 @@
-"""GETs at a proxy: answered near the client, excluded by a filter, joined to one that is under way, or asked of a copy."""
+"""GET handling in a proxy: near cache, cuckoo filters, coalescing, replica reads and hedging."""
 
 from __future__ import annotations
 
@@ -28,33 +28,33 @@ if TYPE_CHECKING:
     from hypercache.routing.router import PendingBatch
 
 _log = Logger()
-_BROKEN: Final = error("ERR internal error, see the node's log")
+_INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
 _FIRST: Final = 0
 _HEDGE: Final = 1
 _NILS: Final = frozenset((NIL2, NIL3))
 
 
 class ReadMeans(msgspec.Struct):
-    """What a proxy's reads are served with."""
+    """The optional components of a proxy's read path."""
 
     policies: ReadPolicies
     choice: CopyChoice
     speeds: Speeds
-    coalesce: bool = True  # whether reads of one key wait for each other's answer
-    near: NearCache | None = None  # the values near the clients; None for none
-    filters: FilterView | None = None  # what nodes certainly do not hold; None where that is not asked
-    budget: Budget | None = None  # how many reads may be sent twice; None for none
-    # What was written through this proxy a moment ago, and is read from the primary; None where all is.
+    coalesce: bool = True  # whether concurrent reads of a key share one request
+    near: NearCache | None = None  # None if disabled
+    filters: FilterView | None = None  # the nodes' key filters; None if disabled
+    budget: Budget | None = None  # limits hedged reads; None disables hedging
+    # Keys recently written through this proxy, which are read from the primary. None if all reads go to the primary.
     recent: RecentKeys | None = None
 
     @property
     def are_plain(self) -> bool:
-        """Whether every read goes to its primary, and to nobody else."""
+        """Whether every read is simply forwarded to its primary."""
         return (self.near, self.filters, self.budget) == (None, None, None) and not self.policies.reads_copies
 
 
 class Flight:
-    """A GET that is under way, for all who wait for its answer (`hypercache.routing.forwarding.ReplySink`)."""
+    """An in-flight GET and all clients waiting for its reply (`hypercache.routing.forwarding.ReplySink`)."""
 
     __slots__ = (
         "_reads",
@@ -81,25 +81,25 @@ class Flight:
         self.key = piece.request[1]
         self.slot = slot
         self.node = node
-        # What stood for that node when it was asked, where its answer is for the near cache; None where it is not.
+        # The link on which the request was sent, or None if the reply must not be cached.
         self.source: PeerLink | None = None
-        self.near = False  # whether it was asked for the near cache
-        self.asked = 0.0  # when, by the reactor's clock
-        self.number = 0  # grows from one to the next
+        self.near = False  # whether the request is a HYPERCACHE.NEAR GET
+        self.asked = 0.0  # reactor time of the request
+        self.number = 0  # increasing sequence number
         self.done = False
         self.copies: tuple[int, ...] = ()
         self.waiting = [piece]
-        # `call`, `deadline`: those of the first GET.
+        # `call` and `deadline` are those of the first GET.
         self.call: Callable[[Command, list[bytes]], bytes] = piece.sink.call
         self.deadline: float = piece.sink.deadline
 
     def put(self, place: int, reply: bytes) -> None:
-        """Take an answer."""
+        """Handle a reply."""
         self._reads.landed(self, place, reply)
 
 
 class _Lane:
-    """The GETs of one store, with replies of one protocol version, that others may join."""
+    """The in-flight GETs of one store and protocol version, by key."""
 
     __slots__ = ("flights", "store")
 
@@ -109,10 +109,10 @@ class _Lane:
 
 
 class ProxyReads:
-    """The GETs of a proxy's clients, of stores of level async.
+    """Serves the GETs of a proxy's clients on async stores.
 
-    A GET may join another GET of its key if that one began after everything that its own client has seen: so a connection never
-    goes back in time. It must not join one that began before this proxy's latest write of the key was answered.
+    A GET may join an in-flight GET of the same key only if that one started after everything its client has seen (monotonic reads),
+    and after the reply to this proxy's latest write of the key.
     """
 
     def __init__(
@@ -127,25 +127,25 @@ class ProxyReads:
         self.means = means
         self._clock = clock
         self._seconds: Callable[[], float] = clock.seconds
-        # Returns the primary of a slot of a store that keeps as many copies as a session's store does.
+        # Returns a slot's primary, given the store, whose replica count matters.
         self._primary_of = primary_of
         self._get = get
-        self._send_hedge = send_hedge  # sends a piece to another copy, for a session
+        self._send_hedge = send_hedge  # sends a hedged request to another replica
         self._lanes: dict[tuple[str, int], _Lane] = {}
         self._waiting = 0
-        # Flights that are to be sent twice, by when.
+        # Heap of flights by the time at which they are hedged.
         self._due: list[tuple[float, int, Flight]] = []
         self._timer: Any = None
         self._filters = means.filters
         self._is_timed = means.budget is not None or means.policies.reads_copies
-        self.number = 0  # of the last flight
-        # `joined`, `filtered`, `hedged`, `hedge_wins`, `copy_reads`: counters.
+        self.number = 0  # sequence number of the last flight
+        # Counters.
         self.joined = self.filtered = self.hedged = self.hedge_wins = self.copy_reads = 0
 
     def serve_near(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
-        """Answer a run of nothing but GETs of values that are near; False where it is another one."""
+        """Serve a batch of GETs entirely from the near cache. Return False if that is not possible."""
         near, store, get = self.means.near, session.store, self._get
         if near is None or not near.serves(store) or self.means.policies.of(store.name) != PRIMARY:
             return False
@@ -158,10 +158,10 @@ class ProxyReads:
         return True
 
     def serve(self, session: Session, piece: Piece, slot: int, primary: int, view: View, count: int) -> tuple[int, Piece] | None:
-        """Answer a GET.
+        """Serve a GET locally, or decide where to send it.
 
-        ``count`` is the number of nodes that hold a slot of the store. Returns the node and the piece to send, marked as a read
-        from a replica if it is not the primary; None if nothing is to be sent.
+        ``count`` is the store's number of replicas. Returns the node and the request to send, or None if nothing needs to be sent.
+        A node other than the primary means a replica read.
         """
         store: Any = session.store
         name, key, means = store.name, piece.request[1], self.means
@@ -180,7 +180,7 @@ class ProxyReads:
             if means.coalesce and flight.number > session.seen:
                 self._join(flight, piece)
                 return None
-            # A write would not find it any more.
+            # The flight is about to be replaced, so a write could no longer invalidate it.
             flight.source = None
         node = primary
         if policy != PRIMARY and not self._is_recent(name, key):
@@ -190,15 +190,15 @@ class ProxyReads:
             piece.answer(NIL2 if session.resp == 2 else NIL3)
             return None
         elif policy == PRIMARY and near is not None:
-            return node, self._take_off(lane, session, piece, slot, node, near, view, count)
+            return node, self._start_flight(lane, session, piece, slot, node, near, view, count)
         if node != primary:
             self.copy_reads += 1
-        return node, self._take_off(lane, session, piece, slot, node, None, view, count)
+        return node, self._start_flight(lane, session, piece, slot, node, None, view, count)
 
-    def _take_off(
+    def _start_flight(
         self, lane: _Lane, session: Session, piece: Piece, slot: int, node: int, near: NearCache | None, view: View, count: int
     ) -> Piece:
-        """Return what is to be sent."""
+        """Start a flight and return the request to send."""
         self.number += 1
         flight = Flight(self, lane, session, piece, slot, node)
         flight.number = self.number
@@ -209,7 +209,7 @@ class ProxyReads:
         if budget is not None:
             budget.earn()
             if not self._is_recent(lane.store, flight.key):
-                self._watch(flight, node, view.holders(slot, count), view.live)
+                self._schedule_hedge(flight, node, view.holders(slot, count), view.live)
         if near is not None:
             flight.near = True
             flight.source = near.source_of(node)
@@ -225,14 +225,14 @@ class ProxyReads:
         flight.waiting.append(piece)
 
     def tried_again(self, flight: Flight) -> None:
-        """Take note that a flight goes out anew: nobody knows to whom, or when it was asked."""
+        """Mark a flight as retried: its node and start time are no longer known."""
         flight.source = None
         flight.asked = 0.0
 
-    # Answers
+    # Replies
 
     def landed(self, flight: Flight, place: int, reply: bytes) -> None:
-        """Take an answer to a flight."""
+        """Handle the reply to a flight's first or hedged request."""
         if place == _HEDGE:
             if flight.done or reply.startswith(b"-"):
                 return
@@ -255,12 +255,12 @@ class ProxyReads:
             piece.answer(reply)
 
     def _keep(self, flight: Flight, reply: bytes) -> bytes:
-        """Keep what came for the near cache, where that is allowed; return what the clients are answered."""
+        """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the clients."""
         try:
             answer = NearReply.parse(reply)
         except MalformedMessageError as fault:
             _log.error("node {node} answered a read with what is no answer: {fault}", node=flight.node, fault=fault)
-            return _BROKEN
+            return _INTERNAL_ERROR
         if answer is None:
             return reply
         near = self.means.near
@@ -271,7 +271,7 @@ class ProxyReads:
     # Writes
 
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
-        """Take note of a write, as it is answered and before anybody sees that: what was read before may be older."""
+        """Invalidate cached and in-flight reads of written keys. Call this before the client sees the write's reply."""
         near, recent = self.means.near, self.means.recent
         for resp in (2, 3):
             lane = self._lanes.get((store, resp))
@@ -286,7 +286,7 @@ class ProxyReads:
             recent.add(store, keys)
 
     def flushes(self, store: str | None) -> None:
-        """Take note that a store, or all of them, was emptied through this proxy, likewise."""
+        """Like `writes`, for a flush of one store or, with None, of all stores."""
         for lane in self._lanes.values():
             if store is None or lane.store == store:
                 for flight in lane.flights.values():
@@ -300,8 +300,8 @@ class ProxyReads:
     def _is_recent(self, store: str, key: bytes) -> bool:
         return self.means.recent is not None and self.means.recent.may_have(store, key)
 
-    def _watch(self, flight: Flight, node: int, holders: tuple[int, ...], live: frozenset[int]) -> None:
-        """Have a flight sent to another copy where its answer takes too long."""
+    def _schedule_hedge(self, flight: Flight, node: int, holders: tuple[int, ...], live: frozenset[int]) -> None:
+        """Schedule a hedged request to another replica in case the reply is slow."""
         threshold = self.means.speeds.threshold(node)
         if threshold is None:
             return
@@ -336,12 +336,12 @@ class ProxyReads:
         self._send_hedge(node, flight.session, Piece(self._get, [b"GET", flight.key], flight, _HEDGE))
 
     def stop(self) -> None:
-        """Send nothing twice any more."""
+        """Stop hedging."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         budget = self.means.budget
         return {
             "reads_joined": self.joined,

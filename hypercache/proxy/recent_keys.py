@@ -1,4 +1,4 @@
-"""Keys that were written from here a short while ago."""
+"""Set of recently written keys."""
 
 from __future__ import annotations
 
@@ -7,34 +7,34 @@ from typing import Any
 
 
 class RecentKeys:
-    """Remembers keys for one to two times ``seconds``. Beyond ``most`` keys it answers maybe for every key during that time."""
+    """Remembers keys for one to two periods of ``seconds``. Above ``most`` keys, every key matches for that time."""
 
     def __init__(self, clock: Any, *, seconds: float, most: int) -> None:
         self._now: Callable[[], float] = clock.seconds
         self._period = seconds
-        self._most = most
+        self._max_keys = most
         self._newer: set[tuple[str, bytes]] = set()
         self._older: set[tuple[str, bytes]] = set()
-        self._turned_at = self._now()
-        self._any_until = 0.0
+        self._rotated_at = self._now()
+        self._overflow_until = 0.0
 
     def add(self, store: str, keys: Iterable[bytes]) -> None:
         """Remember keys of a store."""
         self._turn()
-        if len(self._newer) >= self._most:
-            self._any_until = self._now() + 2 * self._period
+        if len(self._newer) >= self._max_keys:
+            self._overflow_until = self._now() + 2 * self._period
             self._newer.clear()
         self._newer.update([(store, key) for key in keys])
 
     def may_have(self, store: str, key: bytes) -> bool:
-        """Say whether a key may be one of them."""
+        """Return whether a key may have been written recently."""
         self._turn()
         pair = (store, key)
-        return pair in self._newer or pair in self._older or self._now() < self._any_until
+        return pair in self._newer or pair in self._older or self._now() < self._overflow_until
 
     def _turn(self) -> None:
         now = self._now()
-        if now - self._turned_at >= self._period:
-            self._older = self._newer if now - self._turned_at < 2 * self._period else set()
+        if now - self._rotated_at >= self._period:
+            self._older = self._newer if now - self._rotated_at < 2 * self._period else set()
             self._newer = set()
-            self._turned_at = now
+            self._rotated_at = now

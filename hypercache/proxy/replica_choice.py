@@ -1,4 +1,4 @@
-"""Which copy of a slot a proxy reads, and when it asks a second one (docs/guide/proxy.md)."""
+"""Replica selection for a proxy's reads, and the thresholds and budget for hedging (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ NEAREST: Final = "nearest"
 _POLICIES: Final = (PRIMARY, REPLICA, NEAREST)
 _WEIGHT: Final = 0.1
 _SLACK: Final = 1.1
-"""Where all take about as long as each other, none is slow."""
+"""Margin above the percentile, so that nothing counts as slow when all latencies are similar."""
 _EXPLORED_SHARE: Final = 64
-"""One read in so many goes to any copy, so that what is known of each stays true."""
+"""One read in this many goes to a random replica, to keep the latency estimates current."""
 
 
 class ReadPolicies:
-    """Where stores of level async are read: ``store=policy`` entries, and a default. Raises ConfigurationError for a bad entry."""
+    """Read policy per async store: ``store=policy`` entries and a default. Raises ConfigurationError for a bad entry."""
 
     def __init__(self, default: str, named: Iterable[str] = ()) -> None:
         self._default = default
@@ -40,16 +40,16 @@ class ReadPolicies:
 
     @property
     def reads_copies(self) -> bool:
-        """Whether any store is read elsewhere than at its primaries."""
+        """Whether any store allows reads from replicas."""
         return {self._default, *self._named.values()} != {PRIMARY}
 
     def of(self, store: str) -> str:
-        """Return where a store is read."""
+        """Return a store's read policy."""
         return self._named.get(store, self._default)
 
 
 class Speeds:
-    """How fast nodes answer reads. `threshold` is about a ``percentile`` of a node's durations, 0 for none."""
+    """Read latency per node. `threshold` estimates the given ``percentile``; 0 disables that."""
 
     def __init__(self, percentile: float, rng: random.Random) -> None:
         self._percentile = percentile
@@ -60,7 +60,7 @@ class Speeds:
         self._unsorted: dict[int, int] = {}
 
     def record(self, node: int, seconds: float) -> None:
-        """Take note of how long a node took to answer a read."""
+        """Record the latency of one read."""
         average = self._averages.get(node)
         self._averages[node] = seconds if average is None else average + (seconds - average) * _WEIGHT
         if not self._percentile:
@@ -78,37 +78,37 @@ class Speeds:
         self._unsorted[node] = fresh
 
     def threshold(self, node: int) -> float | None:
-        """Return how long a node's read may take before it is slow, in seconds; None while too little is known."""
+        """Return the latency in seconds above which a read is slow, or None if there are too few samples."""
         return self._thresholds.get(node)
 
     def fastest(self, nodes: Sequence[int]) -> int:
-        """Return the node that answers fastest, now and then another: one of which nothing is known counts as the fastest."""
+        """Return the fastest node, or occasionally a random one. A node without samples counts as the fastest."""
         if self._rng.randrange(_EXPLORED_SHARE) == 0:
             return self._rng.choice(nodes)
         averages = self._averages
         return min(nodes, key=lambda node: averages.get(node, 0.0))
 
     def forget(self, node: int) -> None:
-        """Forget a node: its link is another one."""
+        """Reset a node's statistics after its link has changed."""
         for known in (self._averages, self._samples, self._thresholds, self._unsorted):
             known.pop(node, None)
 
 
 class Budget:
-    """Lets a share of what is asked be asked twice."""
+    """Token bucket that limits hedged requests to a fraction of all requests."""
 
     def __init__(self, share: float = HEDGE_EXTRA_SHARE, burst: float = HEDGE_BURST_COUNT) -> None:
         self._share = share
         self._burst = burst
         self._left = 1.0
-        self.denied = 0  # how often that was too much
+        self.denied = 0  # hedges denied for lack of budget
 
     def earn(self) -> None:
         """Count one request."""
         self._left = min(self._left + self._share, self._burst)
 
     def spend(self) -> bool:
-        """Say whether one more may be sent."""
+        """Take a token. Return False if there is none."""
         if self._left < 1.0:
             self.denied += 1
             return False
@@ -117,7 +117,7 @@ class Budget:
 
 
 class CopyChoice:
-    """Chooses which copy of a slot is read. ``usable`` says whether a node is linked, and not left alone."""
+    """Chooses the replica to read from. ``usable`` returns whether a node is linked and its breaker is closed."""
 
     def __init__(self, speeds: Speeds, usable: Callable[[int], bool]) -> None:
         self._speeds = speeds
@@ -125,14 +125,14 @@ class CopyChoice:
         self._turn = 0
 
     def choose(self, policy: str, primary: int, holders: Iterable[int], live: frozenset[int]) -> int:
-        """Return which node to read from, by the store's policy. ``live`` are the nodes that are in sync."""
+        """Return the node to read from under a policy. ``live`` is the set of in-sync nodes."""
         if policy == NEAREST:
             nodes = [node for node in holders if node in live and self._usable(node)]
             return self._speeds.fastest(nodes) if nodes else primary
         return self.another(primary, holders, live) or primary
 
     def another(self, primary: int, holders: Iterable[int], live: frozenset[int]) -> int:
-        """Return a node besides the primary, each in turn; 0 where there is none."""
+        """Return a node other than the primary, round-robin, or 0 if there is none."""
         nodes = [node for node in holders if node != primary and node in live and self._usable(node)]
         if not nodes:
             return 0

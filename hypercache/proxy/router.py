@@ -1,4 +1,4 @@
-"""Which nodes run the commands of a proxy's clients: never the proxy itself, which has no keys (docs/guide/proxy.md)."""
+"""Command routing in a proxy, which has no keys and forwards everything (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _NO_COPY: Final = "CLUSTERDOWN no other copy of that is asked any more"
 
 
 class ProxyRouter(Router):
-    """Has commands run where their keys are, from a node that has none.
+    """Routes commands to the nodes that own their keys.
 
-    ``replicas`` is the default number of nodes a slot. ``means`` serves reads of stores of level async, ``anywhere`` runs commands
-    on those of level raft.
+    ``replicas`` is the default number of replicas per slot. ``means`` configures reads of async stores. ``anywhere`` forwards
+    commands on Raft stores.
     """
 
     relays = True
@@ -61,7 +61,7 @@ class ProxyRouter(Router):
         self._hedges = Forwarding(link_to, _let_go, timeout=timeout)
         self._anywhere = anywhere
         self._get = get
-        # What is under way by runs; None where reads are more than sent on.
+        # The batch fast path; None if reads need more than plain forwarding.
         self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.are_plain else None
         self.post = Bundles(self.forwarding, clock, timeout, self.batches).post
         self._followed = _Followed(replicas)
@@ -70,7 +70,7 @@ class ProxyRouter(Router):
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
     ) -> list[bytes] | bytes | None:
-        """Have commands run where their keys are (`hypercache.resp.contracts.Router`)."""
+        """Forward commands to the owners of their keys (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
         if store.level == RAFT:
             pending = PendingBatch(len(entries), call, done, self._anywhere.deadline())
@@ -83,35 +83,35 @@ class ProxyRouter(Router):
         def answered(replies: list[bytes] | bytes) -> None:
             if flushed:
                 self._flushes(emptied)
-            session.seen = self._last()
+            session.seen = self._last_read_number()
             done(replies)
 
         pending = PendingBatch(len(entries), call, answered, self._clock.seconds() + self._timeout)
         replies = self._spread_out(session, entries, requests, pending)
         if replies is not None:
-            session.seen = self._last()
+            session.seen = self._last_read_number()
         return replies
 
     @property
     def decisive(self) -> tuple[Ring, Any]:
-        """What the primaries of stores of level `async` follow from (`Router.decisive`)."""
+        """The objects that determine the primaries of async stores (`Router.decisive`)."""
         return self._ring, self._followed
 
     def passes_on(self, session: Session) -> tuple[int, ...]:
-        """Return the primary of each slot where compiled code may send commands on one key each on; else nothing."""
+        """Return the primary of each slot if the compiled core may forward single-key commands, otherwise an empty tuple."""
         store: Any = session.store
         if self.batches is None or store.level == RAFT or session.server.aside.away or session.tracking is not None:
             return ()
         return self.primaries(store)
 
     def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
-        """Have any cache node run a command."""
+        """Forward a command to any cache node."""
         self._anywhere.ask(session, entry, request, done)
 
     def _run_plain(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
-        """Have commands on one key each run where their keys are; False where the run is of another kind, and nothing was done."""
+        """Forward a batch of single-key commands. Return False, with no effect, if the batch does not qualify."""
         if session.trace is not None or session.reply_mode != REPLY_ON or session.tracking is not None:
             return False
         store: Any = session.store
@@ -120,26 +120,26 @@ class ProxyRouter(Router):
         return self.batches.run(session, entries, requests, pending, self.primaries(store))
 
     def follow(self, replicas: int) -> None:
-        """Go by another number of nodes that hold a slot of a store that does not say so itself: the members agree on it."""
+        """Adopt the cluster's default number of replicas per slot."""
         if replicas != self._replicas:
             self._replicas = self._followed.waiting = replicas
             self._seen = None
 
     def _dispatch(self, session: Session, pieces: Sequence[Piece]) -> None:
-        """Send each piece where it belongs; those for the same node leave in their order."""
+        """Send each command to its node, preserving the order per node."""
         store: Any = session.store
         primaries = self.primaries(store)
         if not (self.version or primaries[0]):
-            # The proxy has not heard of the ring yet.
+            # The proxy has not received the ring yet.
             self._put_off(session, list(pieces))
             return
         view, count = self.view, self.count_of(store)
-        relaxed = store.level == ASYNC
-        written = written_keys(pieces) if relaxed else set()
-        # Who is to hear of changes reads at the primary, which tells them.
-        served = relaxed and self.batches is None and session.tracking is None
-        away: dict[int, list[Piece]] = {}
-        copies: dict[int, list[Piece]] = {}
+        is_async = store.level == ASYNC
+        written = written_keys(pieces) if is_async else set()
+        # Tracking clients must read from the primary, which sends the invalidations.
+        served = is_async and self.batches is None and session.tracking is None
+        to_primaries: dict[int, list[Piece]] = {}
+        to_replicas: dict[int, list[Piece]] = {}
         for piece in pieces:
             entry, request = piece.entry, piece.request
             slot = only_slot(entry, request)
@@ -147,7 +147,7 @@ class ProxyRouter(Router):
                 if entry.runs_script and not key_places(entry, request):
                     self._anywhere.send(session, [piece])
                 elif may_split(entry):
-                    self._spread(session, piece, primaries, [], away)
+                    self._spread(session, piece, primaries, [], to_primaries)
                 else:
                     piece.refuse(CROSS_SLOT)
                 continue
@@ -155,23 +155,23 @@ class ProxyRouter(Router):
             if not primary:
                 piece.refuse(DOWN.format(slot=slot))
             elif not served or entry is not self._get or request[1] in written:
-                away.setdefault(primary, []).append(piece)
+                to_primaries.setdefault(primary, []).append(piece)
             elif piece.attempts:
                 if isinstance(piece.sink, Flight):
                     self.reads.tried_again(piece.sink)
-                away.setdefault(primary, []).append(piece)
+                to_primaries.setdefault(primary, []).append(piece)
             else:
                 sent = self.reads.serve(session, piece, slot, primary, view, count)
                 if sent is not None:
                     node, piece = sent
-                    (away if node == primary else copies).setdefault(node, []).append(piece)
-        for node, theirs in away.items():
-            self.forwarding.send(node, session, theirs)
-        for node, theirs in copies.items():
-            self.forwarding.send(node, session, theirs, CommandFlag.READ_REPLICA)
+                    (to_primaries if node == primary else to_replicas).setdefault(node, []).append(piece)
+        for node, node_pieces in to_primaries.items():
+            self.forwarding.send(node, session, node_pieces)
+        for node, node_pieces in to_replicas.items():
+            self.forwarding.send(node, session, node_pieces, CommandFlag.READ_REPLICA)
 
     def _answered(self, session: Session, written: Iterable[bytes]) -> None:
-        """Take note that a node has answered writes that it was sent, or that nobody knows what became of them."""
+        """Invalidate written keys after a node has answered, or the outcome has become unknown."""
         store: Any = session.store
         if store.level == ASYNC:
             self._writes(store.name, written)
@@ -190,11 +190,11 @@ class ProxyRouter(Router):
         else:
             self.reads.flushes(store)
 
-    def _last(self) -> int:
+    def _last_read_number(self) -> int:
         return self.reads.number if self.batches is None else self.batches.number
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         figures = self.reads.figures()
         if self.batches is not None:
             figures["reads_joined"] += self.batches.joined
@@ -208,12 +208,12 @@ class ProxyRouter(Router):
 
 
 class _Followed:
-    """What the members agree on, for compiled code that looks whether it is the same yet."""
+    """Holds the default replica count, which the compiled core checks for changes."""
 
     def __init__(self, replicas: int) -> None:
         self.waiting = replicas
 
 
 def _let_go(session: Session, pieces: list[Piece]) -> None:
-    """A second read is not worth a third."""
+    """Fail a hedged read instead of retrying it."""
     refuse(pieces, _NO_COPY)

@@ -1,4 +1,4 @@
-"""What clients of a proxy can ask of named stores and of members: lists from what it follows, changes from a cache node."""
+"""Store and member commands on a proxy. Lists come from its copy of the cluster state; changes are forwarded."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 _UNKNOWN_STORE: Final = b"-ERR no such store"
 
 
-class _Asker(msgspec.Struct, frozen=True):
-    """Stands for a client in what a proxy asks by itself."""
+class _InternalSession(msgspec.Struct, frozen=True):
+    """Stand-in for a client session in the proxy's own requests."""
 
     store: Any
     resp: int = 2
@@ -39,53 +39,53 @@ class _Asker(msgspec.Struct, frozen=True):
 
 
 class ClusterQuestions:
-    """Asks cache nodes what concerns the whole cluster. It waits up to ``timeout`` seconds for the proxy to learn of a change."""
+    """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
         self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, follower: Follower, *, clock: Any, timeout: float
     ) -> None:
         self._anywhere = anywhere
         self._table = table
-        self._asker = _Asker(keyspace.by_index(0))
+        self._session = _InternalSession(keyspace.by_index(0))
         self._follower = follower
         self._clock = clock
         self._timeout = timeout
-        self._waiting: list[_Waiting] = []
+        self._waiting: list[_Waiter] = []
 
     @property
     def state(self) -> ControlState:
-        """What the proxy knows of the cluster."""
+        """The proxy's copy of the cluster state."""
         return self._follower.state
 
     def ask(self, request: list[bytes], done: Done) -> None:
-        """Have a command run by a cache node; ``done`` is called later, with its reply."""
+        """Forward a command to a cache node, and call ``done`` asynchronously with the reply."""
         entry = self._table.resolve(request)
         assert entry is not None, f"{request[0]!r} is a command of every node"
         self._clock.callLater(0, self._ask, entry, request, done)
 
     def _ask(self, entry: Command, request: list[bytes], done: Done) -> None:
-        self._anywhere.ask(self._asker, entry, request, done)
+        self._anywhere.ask(self._session, entry, request, done)
 
     def when(self, heard: Callable[[ControlState], bool], then: Callable[[], None]) -> None:
-        """Call ``then`` when the proxy has heard of something, or when that takes too long."""
+        """Call ``then`` once the cluster state satisfies a predicate, or after the timeout."""
         if heard(self.state):
             then()
             return
-        waiting = _Waiting(heard, then)
+        waiting = _Waiter(heard, then)
         self._waiting.append(waiting)
         waiting.timer = self._clock.callLater(self._timeout, self._end, waiting)
 
     def applied(self, state: ControlState) -> None:
-        """Take note that the proxy has heard of another state."""
+        """Wake the waiters that a new cluster state satisfies."""
         for waiting in [each for each in self._waiting if each.heard(state)]:
             self._end(waiting)
 
     def stop(self) -> None:
-        """Wait for nothing more."""
+        """Wake all waiters."""
         for waiting in list(self._waiting):
             self._end(waiting)
 
-    def _end(self, waiting: _Waiting) -> None:
+    def _end(self, waiting: _Waiter) -> None:
         if waiting in self._waiting:
             self._waiting.remove(waiting)
             if waiting.timer.active():
@@ -93,8 +93,8 @@ class ClusterQuestions:
             waiting.then()
 
 
-class _Waiting(msgspec.Struct, eq=False):
-    """What waits for a state."""
+class _Waiter(msgspec.Struct, eq=False):
+    """A callback that waits for a cluster state."""
 
     heard: Callable[[ControlState], bool]
     then: Callable[[], None]
@@ -102,14 +102,14 @@ class _Waiting(msgspec.Struct, eq=False):
 
 
 class ProxyStores:
-    """The named stores as a proxy's clients see them (`hypercache.resp.contracts.NamedStores`). The proxy's own hold no data."""
+    """Named stores on a proxy (`hypercache.resp.contracts.NamedStores`). The local stores hold no data."""
 
     def __init__(self, questions: ClusterQuestions, keyspace: Keyspace) -> None:
         self._questions = questions
         self._keyspace = keyspace
 
     def create(self, request: StoreRequest, done: Done) -> None:
-        """Have a store made; ``done`` is called later, with the reply, once this proxy knows the store."""
+        """Create a store, and call ``done`` with the reply once this proxy knows the store."""
         values = msgspec.structs.asdict(request)
         command = [b"hypercache.store", b"create", values.pop("name").encode()]
         for option, name in (
@@ -127,24 +127,24 @@ class ProxyStores:
         self._change(command, lambda state: request.name in state.stores, done)
 
     def drop(self, name: str, done: Done) -> None:
-        """Have a store dropped; ``done`` is called later, with the reply, once this proxy knows of that."""
+        """Drop a store, and call ``done`` with the reply once this proxy has seen the change."""
         self._change([b"hypercache.store", b"drop", name.encode()], lambda state: name not in state.stores, done)
 
     def recover(self, name: str, done: Done) -> None:
-        """Have what is left of a store taken for all of it; ``done`` is called later, with the reply."""
+        """Recover a store from its remaining replicas, accepting data loss, and call ``done`` with the reply."""
         self._questions.ask([b"hypercache.store", b"recover", name.encode(), b"ACCEPT-LOSS"], done)
 
-    def _change(self, command: list[bytes], heard: Callable[[ControlState], bool], done: Done) -> None:
+    def _change(self, command: list[bytes], predicate: Callable[[ControlState], bool], done: Done) -> None:
         def answered(reply: bytes) -> None:
             if reply == OK:
-                self._questions.when(heard, lambda: done(reply))
+                self._questions.when(predicate, lambda: done(reply))
             else:
                 done(reply)
 
         self._questions.ask(command, answered)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
-        """Learn of a store that a cache node knows; ``done`` is called later, with None, or an error reply where that failed."""
+        """Look up a store on a cache node and wait for it to be known here. ``done`` gets None or an error reply."""
 
         def answered(reply: bytes) -> None:
             if not reply.startswith(b"-"):
@@ -155,16 +155,16 @@ class ProxyStores:
         self._questions.ask([b"hypercache.store", b"info", name.encode()], answered)
 
     def all(self) -> list[StoreFacts]:
-        """Return what is defined, by name; a proxy holds none of it."""
+        """Return the store definitions sorted by name, with zero usage."""
         stores = self._questions.state.stores
         return [StoreFacts(request_of(each), 0, 0, 0) for _, each in sorted(stores.items())]
 
-    def changed(self, before: ControlState, behind: ControlState) -> list[str]:
-        """Have the stores that are defined; return the names of those that are others than they were."""
-        changed = [name for name, store in before.stores.items() if behind.stores.get(name) != store]
+    def changed(self, before: ControlState, after: ControlState) -> list[str]:
+        """Apply changed store definitions to the keyspace. Return the names of the dropped or redefined stores."""
+        changed = [name for name, store in before.stores.items() if after.stores.get(name) != store]
         for name in changed:
             self._keyspace.drop(name, dropped_log(name))
-        for name, each in behind.stores.items():
+        for name, each in after.stores.items():
             if before.stores.get(name) != each:
                 self._keyspace.define(
                     name, maxmemory=0, policy=NO_EVICTION, ttl_ms=0, level=str(each.level), replicas=each.replicas
@@ -173,7 +173,7 @@ class ProxyStores:
 
 
 class ProxyMembers:
-    """The members as a proxy's clients see them (`hypercache.resp.contracts.ClusterMembers`)."""
+    """Cluster members on a proxy (`hypercache.resp.contracts.ClusterMembers`)."""
 
     def __init__(self, questions: ClusterQuestions, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
         self._questions = questions
@@ -181,7 +181,7 @@ class ProxyMembers:
         self._slots_held = slots_held
 
     def all(self) -> list[MemberFacts]:
-        """Return who is a member, by id."""
+        """Return the members, sorted by id."""
         state, slots = self._questions.state, self._slots_held()
         return [
             member_facts(state, member, slots.get(node_id, 0), own_id=self._own_id)
@@ -189,17 +189,17 @@ class ProxyMembers:
         ]
 
     def remove(self, node_id: int, done: Done) -> None:
-        """Have a member (0: this proxy) leave for good; ``done`` is called later, with the reply."""
+        """Remove a member permanently (0 for this proxy), and call ``done`` with the reply."""
         self._ask("remove", node_id or self._own_id, done=done)
 
     def transfer(self, node_id: int, done: Done) -> None:
-        """Refuse: the leader alone can, and a proxy does not know who that is."""
+        """Reply with an error: only the leader can transfer leadership, and a proxy does not know the leader."""
         self._questions.when(
             lambda _: True, lambda: done(error("ERR to be asked of the leader itself; hypercache status shows who that is"))
         )
 
     def weigh(self, node_id: int, vnodes: int, done: Done) -> None:
-        """Give a member a weight, 0 to drain it; ``done`` is called later, with the reply."""
+        """Set a member's weight (0 drains it), and call ``done`` with the reply."""
         self._ask("weight", node_id, vnodes, done=done)
 
     def _ask(self, subcommand: str, *arguments: int, done: Done) -> None:

@@ -1,4 +1,4 @@
-"""The users as a proxy knows them: changes are agreed on by the members (`hypercache.resp.contracts.UserKeeper`)."""
+"""ACL users on a proxy. Changes are committed through the cluster (`hypercache.resp.contracts.UserKeeper`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _STALE = b"-STALE "
 
 
 class ProxyUsers:
-    """Keeps the users of a proxy's clients."""
+    """Keeps a proxy's users in sync with the cluster state."""
 
     def __init__(self, questions: ClusterQuestions, users: Users) -> None:
         self._questions = questions
@@ -28,21 +28,21 @@ class ProxyUsers:
         users.settled = False
 
     def applied(self, state: ControlState) -> None:
-        """Take what the members agree on."""
+        """Load the users from a new cluster state."""
         self._users.take(state.users)
         self._users.settled = True
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
-        """Have users changed; ``done`` is called later, with the reply, once this proxy knows of that."""
+        """Forward a user change, and call ``done`` with the reply once this proxy has seen it."""
         known = self._questions.state.users
 
-        def is_heard(state: ControlState) -> bool:
+        def is_applied(state: ControlState) -> bool:
             users = state.users
             return all(users.get(name) == rules for name, _, rules in change.put) and not any(name in users for name in change.drop)
 
         def answered(reply: bytes) -> None:
             if reply == OK:
-                self._questions.when(is_heard, lambda: done(OK))
+                self._questions.when(is_applied, lambda: done(OK))
             elif reply.startswith(_STALE):
                 self._questions.when(lambda state: state.users != known, try_again)
             else:

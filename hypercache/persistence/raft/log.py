@@ -1,6 +1,6 @@
-"""What a node of a Raft group keeps on its disk: the log, the vote, snapshots (`hypercache.raft_driver.contracts.Storage`).
+"""Durable Raft storage: log, hard state and snapshots (`hypercache.raft_driver.contracts.Storage`).
 
-docs/internals/durability.md has the files, their records, and what is done about each fault.
+docs/internals/durability.md describes the files, their records, and the handling of each failure.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ _log = Logger()
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """What a restart finds: the arguments of `hypercache.raft.Raft` of the same names."""
+    """State recovered at startup. The fields are the `hypercache.raft.Raft` arguments of the same names."""
 
     hard_state: HardState  # term, vote and commit index
     snapshot: SnapshotMeta
-    entries: list[LogEntry]  # those behind it
+    entries: list[LogEntry]  # the entries after the snapshot
 
 
 class RaftStorage:
-    """The disk of one node; made by `open_raft_storage`.
+    """One node's Raft storage. Create it with `open_raft_storage`.
 
-    `write`, `found`, `compact` and `close` are called one at a time, and so is `append`, which `synced` ends; `save_snapshot` and
-    what reads `load_snapshot` beside them, one at a time too; `read` at any time. Once the disk has failed, every call raises
-    StorageError: the process must end.
+    Calls to `write`, `found`, `compact`, `close` and the pair `append` and `synced` must be serialized. `save_snapshot` and the
+    iteration of `load_snapshot` may run concurrently with those, but not with each other. `read` may be called at any time. After a
+    disk failure every call raises StorageError, and the process must exit.
     """
 
     def __init__(self, disk: Disk, segments: RaftSegments, snapshots: Snapshots, state: HardState, terms: Terms) -> None:
@@ -56,17 +56,17 @@ class RaftStorage:
         self._broken: BaseException | None = None
         self._closed = False
         self._saving = False
-        self.denied = ""  # why the log could not begin its next file when it last wanted to; empty where it could
+        self.denied = ""  # why the last attempt to create a segment failed; empty if it succeeded
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing of a group was ever kept here."""
+        """Whether no Raft state has ever been stored here."""
         return self._snapshots.newest is None and not self._terms.last and self._state == HardState()
 
     def found(self, configuration: Configuration) -> SnapshotMeta:
-        """Keep the first configuration of a new group, durably: a snapshot of index 0.
+        """Bootstrap a new group: durably store its first configuration as a snapshot at index 0.
 
-        Raises ConfigurationError where something of a group is here already.
+        Raises ConfigurationError if the storage is not empty.
         """
         if not self.is_empty:
             raise ConfigurationError(f"{self._disk.path} holds a group's log: a group is founded once, in an empty directory")
@@ -75,13 +75,13 @@ class RaftStorage:
         return meta
 
     def write(self, readies: Sequence[Ready]) -> None:
-        """Write what these readies want written, in order, and make it durable with one fsync.
+        """Write the readies in order and make them durable with one fsync.
 
-        Raises DiskFullError: nothing more fits; nothing of it counts, and the same may be written again. Only a snapshot that was
-        whole stays: what the log holds agrees with it, or is dropped at the next start. Raises StorageError: the disk failed:
-        nothing is known of what it holds, and the process must end.
+        Raises DiskFullError if they do not fit. The write is then undone and may be retried; only a completely installed snapshot
+        remains, and a log that conflicts with it is dropped at the next start. Raises StorageError if the disk failed: its content
+        is then unknown, and the process must exit.
         """
-        self._require_sound()
+        self._check_usable()
         incoming = self._snapshots.mark()
         try:
             try:
@@ -93,13 +93,13 @@ class RaftStorage:
             self._fail(error)
 
     def append(self, readies: Sequence[Ready]) -> int | None:
-        """Write as `write` does what is small, into the page cache alone; called on the loop.
+        """Like `write` for small batches, but only to the page cache. Called on the event loop.
 
-        Returns the descriptor of the file that must be made durable, before anything else is done but what may be done beside
-        `write`; `synced` is called then. None where `write` must do it all.
+        Returns the descriptor to sync, after which the caller calls `synced`; until then the write counts as in progress. Returns
+        None if `write` must be used instead.
         """
-        self._require_sound()
-        # While a snapshot is written the kernel holds up who writes beside it.
+        self._check_usable()
+        # While a snapshot is being written, the kernel may block other writers.
         if self._saving or not _is_small(readies):
             return None
         state, terms = self._state, self._terms.copy()
@@ -119,19 +119,19 @@ class RaftStorage:
         return descriptor
 
     def synced(self, error: BaseException | None) -> None:
-        """Take note that what was appended is durable, or why it is not.
+        """Handle the result of syncing an appended batch.
 
-        Raises StorageError where there was an error, and as `write`.
+        Raises StorageError if the sync failed.
         """
         if error is not None:
             self._fail(error)
 
     def save_snapshot(self, snapshot: SnapshotMeta, stream: Iterable[bytes]) -> None:
-        """Write a snapshot of this node's own state machine, durably, beside and renamed; older snapshots then go.
+        """Durably write a snapshot of the local state machine, then remove older snapshots.
 
-        Raises DiskFullError: it does not fit; the one before is still there.
+        Raises DiskFullError if it does not fit; the previous snapshot remains.
         """
-        self._require_sound()
+        self._check_usable()
         self._saving = True
         try:
             self._snapshots.save(snapshot, stream)
@@ -141,19 +141,19 @@ class RaftStorage:
             self._saving = False
 
     def load_snapshot(self) -> Iterator[bytes]:
-        """Return the pieces of the newest snapshot, without its header, one at a time; none where there is no snapshot.
+        """Yield the data of the newest snapshot in chunks, without its header. Yields nothing if there is no snapshot.
 
-        Raises LogDamagedError where it is damaged.
+        Raises LogDamagedError if it is corrupt.
         """
-        self._require_sound()
+        self._check_usable()
         try:
             yield from self._snapshots.load()
         except OSError as error:
             self._fail(error)
 
     def compact(self, index: int) -> None:
-        """Remove the segments that hold nothing behind ``index``, or behind the newest snapshot where that ends sooner."""
-        self._require_sound()
+        """Remove the segments with no entries after ``index``, or after the newest snapshot if that is earlier."""
+        self._check_usable()
         newest = self._snapshots.newest
         if newest is None:
             return
@@ -163,19 +163,19 @@ class RaftStorage:
             self._fail(error)
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, bool] | None:
-        """Return a piece of a snapshot for a follower and whether it is the last; None where there is none such any more.
+        """Return a snapshot chunk for a follower and whether it is the last, or None if that snapshot is gone.
 
-        ``offset``: where in the stream, in bytes. ``max_bytes``: at most so many; a piece ends where a record does, too. Raises
-        LogDamagedError where it is damaged there.
+        ``offset`` is the position in the stream. A chunk has at most ``max_bytes`` and never spans records. Raises LogDamagedError
+        if the record is corrupt.
         """
-        self._require_sound()
+        self._check_usable()
         try:
             return self._snapshots.read(index, offset, max_bytes)
         except OSError as error:
             self._fail(error)
 
     def close(self) -> None:
-        """Let go of the files. No other call may follow, or be under way."""
+        """Close the files. No other call may be running or follow."""
         if self._closed or self._broken is not None:
             return
         self._closed = True
@@ -209,7 +209,7 @@ class RaftStorage:
                 segments.begin(self._terms.last, self._terms.last_term, self._state)
                 self.denied = ""
             except NoFileError as error:
-                # The one that is open takes more than it should, until there is another.
+                # Let the current segment exceed its size until a new one can be created.
                 if not self.denied:
                     _log.error("{reason}; the log goes on in the file before", reason=error)
                 self.denied = str(error)
@@ -217,13 +217,13 @@ class RaftStorage:
         segments.append(b"".join(frames))
 
     def _install(self, snapshot: SnapshotMeta, state: HardState) -> None:
-        """Put a snapshot in the place of the log; a crash in between leaves the log to `open_raft_storage`, which drops it."""
+        """Replace the log with a snapshot. After a crash in between, `open_raft_storage` drops the old log."""
         self._snapshots.install(snapshot)
         self._segments.begin(snapshot.index, snapshot.term, state)
         self._state, self._terms = state, Terms(snapshot.index, snapshot.term)
         self._segments.drop_before(self._segments.number)
 
-    def _require_sound(self) -> None:
+    def _check_usable(self) -> None:
         if self._broken is not None:
             raise StorageError(f"{self._disk.path} failed earlier ({self._broken}): this process must end")
         if self._closed:
@@ -235,7 +235,7 @@ class RaftStorage:
 
 
 def _is_small(readies: Sequence[Ready]) -> bool:
-    """Whether the loop may write it."""
+    """Return whether the readies are small enough to write on the event loop."""
     size = 0
     for ready in readies:
         if ready.chunks or ready.snapshot is not None:
@@ -246,12 +246,12 @@ def _is_small(readies: Sequence[Ready]) -> bool:
 
 
 def _add_frames(ready: Ready, state: HardState, terms: Terms, frames: list[bytes]) -> HardState:
-    """Add the records of a ready behind its snapshot, and their terms; return the state as of then."""
+    """Encode a ready's hard state and entries into ``frames``, update ``terms``, and return the new hard state."""
     changed = ready.hard_state
     if changed is not None:
         voted = (changed.term, changed.vote) != (state.term, state.vote)
         state = changed
-        # A segment that follows a snapshot begins with the state.
+        # The segment that follows a snapshot already starts with the state.
         if voted:
             frames.append(state_record(state))
     if ready.entries:
@@ -265,10 +265,10 @@ def _add_frames(ready: Ready, state: HardState, terms: Terms, frames: list[bytes
 def open_raft_storage(
     disk: Disk, cluster_id: int, node_id: int, *, segment_bytes: int = RAFT_SEGMENT_BYTES, manifest: Manifest | None = None
 ) -> tuple[RaftStorage, Recovered]:
-    """Find what a node kept, put right what a crash left, and go on there.
+    """Open a node's Raft storage and repair it after a crash.
 
-    Raises LogDamagedError: it is damaged, or a part of it is missing: nothing was changed. Raises ConfigurationError where it is
-    another node's. Raises DiskFullError where there is no room for a record. Raises StorageError where the disk failed.
+    Raises LogDamagedError, with nothing changed, if the log is corrupt or incomplete; ConfigurationError if it belongs to another
+    node; DiskFullError if there is no space for a record; and StorageError if the disk failed.
     """
     try:
         if manifest is not None:
@@ -276,21 +276,21 @@ def open_raft_storage(
         snapshots = Snapshots(disk, manifest)
         found = read_log(disk, cluster_id, node_id, snapshots.newest)
         segments = RaftSegments(disk, cluster_id, node_id, segment_bytes, found.segments, manifest)
-        return _put_right(disk, segments, snapshots, found, manifest)
+        return _repair(disk, segments, snapshots, found, manifest)
     except OSError as error:
         raise StorageError(f"{disk.path} failed ({error.strerror or error})") from error
 
 
-def _put_right(
+def _repair(
     disk: Disk, segments: RaftSegments, snapshots: Snapshots, found: Found, manifest: Manifest | None
 ) -> tuple[RaftStorage, Recovered]:
-    # A process that was killed may have left what the disk does not have yet, names and content.
+    # A killed process may have left unsynced directory entries and data.
     disk.sync()
     if segments.count:
         last = disk.open(segments.name)
         last.sync()
         last.close()
-    # Then it is written down what is left when what a crash left is gone.
+    # Update the manifest first, to the state after the cleanup.
     if manifest is not None and not manifest.keep(log={segments.name: found.end} if segments.count else {}):
         raise DiskFullError(f"{manifest.path} cannot be written: the disk is full, or read-only")
     snapshots.name_newest()
@@ -302,14 +302,14 @@ def _put_right(
     state, terms, entries = found.state, found.terms, found.entries
     reached = max(snapshot.term, terms.last_term)
     if reached > state.term:
-        # A crash came between a snapshot and the term that it came in; nobody was voted for in that one.
+        # The crash came between writing a snapshot and its term. This node has not voted in that term.
         state = HardState(reached, 0, state.commit)
     if segments.count:
         segments.resume(found.end, found.size, found.begin)
     else:
         segments.begin(0, 0, state)
     if terms.at(snapshot.index) != snapshot.term:
-        # A crash came between a snapshot from the leader and the log behind it.
+        # The crash came between installing the leader's snapshot and starting the log after it.
         terms, entries = Terms(snapshot.index, snapshot.term), []
         segments.begin(snapshot.index, snapshot.term, state)
         segments.drop_before(segments.number)

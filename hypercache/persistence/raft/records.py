@@ -1,4 +1,4 @@
-"""The records of the Raft log: frames of the wire, read back strictly (docs/internals/durability.md)."""
+"""Raft log records: wire frames with strict decoding (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ ADVICE: Final = "restore the directory from a copy, or remove this node from the
 _READ_BYTES: Final = 1 * MIB
 
 
-class Fault(Exception):  # noqa: N818 - it is judged by who reads; an error comes of it only then
-    """What is at a place is no record."""
+class Fault(Exception):  # noqa: N818 - the reader decides whether this is an error or a torn tail
+    """The data at an offset is not a valid record."""
 
     def __init__(self, offset: int, reason: str, *, sound: bool = False) -> None:
         super().__init__(reason)
-        self.offset = offset  # where in the file, in bytes
+        self.offset = offset  # file offset in bytes
         self.reason = reason
-        self.sound = sound  # whether its checksum is right: no crash produces that
+        self.sound = sound  # whether the checksum is valid, which rules out a torn write
 
 
 def damaged(disk: Disk, name: str, offset: int, reason: str) -> LogDamagedError:
-    """Return the error that refuses a file."""
+    """Return the error for a corrupt file."""
     return LogDamagedError(f"{disk.path}/{name}", offset, f"{reason}; {ADVICE}")
 
 
 def entry_frames(term: int, prev_index: int, prev_term: int, commit: int, entries: Sequence[LogEntry]) -> list[bytes]:
-    """Return the records of entries; one takes `RAFT_RECORD_BYTES`, or a single entry."""
+    """Encode entries as records of at most `RAFT_RECORD_BYTES`. A larger entry gets its own record."""
     size = 0
     for entry in entries:
         size += len(entry.data)
@@ -48,45 +48,45 @@ def entry_frames(term: int, prev_index: int, prev_term: int, commit: int, entrie
         return [AppendEntries(term, 0, prev_index, prev_term, commit, tuple(entries)).encode_frame()]
     frames: list[bytes] = []
     start = size = 0
-    for place, entry in enumerate(entries):
+    for index, entry in enumerate(entries):
         needed = len(entry.data) + ENTRY_OVERHEAD_BYTES
         if size and size + needed > RAFT_RECORD_BYTES:
-            frames.append(AppendEntries(term, 0, prev_index, prev_term, commit, tuple(entries[start:place])).encode_frame())
-            prev_index += place - start
-            prev_term = entries[place - 1].term
-            start, size = place, 0
+            frames.append(AppendEntries(term, 0, prev_index, prev_term, commit, tuple(entries[start:index])).encode_frame())
+            prev_index += index - start
+            prev_term = entries[index - 1].term
+            start, size = index, 0
         size += needed
     frames.append(AppendEntries(term, 0, prev_index, prev_term, commit, tuple(entries[start:])).encode_frame())
     return frames
 
 
 def read_records(disk: Disk, name: str) -> Iterator[tuple[int, Record]]:
-    """Yield each record of a file and where it begins; it holds one piece of the file, and one record, at a time.
+    """Yield the offset and content of each record in a file, reading it incrementally.
 
-    Raises Fault where what comes next is no record.
+    Raises `BadRecord` at the first invalid record.
     """
-    data, at, base = b"", 0, 0
+    data, pos, base = b"", 0, 0
     while True:
         needed = HEADER_BYTES
-        if len(data) - at >= HEADER_BYTES:
-            magic, version, kind, length, checksum = HEADER.unpack_from(data, at)
+        if len(data) - pos >= HEADER_BYTES:
+            magic, version, kind, length, checksum = HEADER.unpack_from(data, pos)
             if magic != MAGIC_NUMBER or version != BASE_VERSION or kind not in RECORD_TYPES or not length:
-                raise Fault(base + at, "no record of a log begins here")
+                raise Fault(base + pos, "no record of a log begins here")
             needed += length
-            if len(data) - at >= needed:
-                payload = data[at + HEADER_BYTES : at + needed]
+            if len(data) - pos >= needed:
+                payload = data[pos + HEADER_BYTES : pos + needed]
                 if crc32(payload) != checksum:
-                    raise Fault(base + at, "the checksum of a record is wrong")
-                yield base + at, _decode(kind, payload, base + at)
-                at += needed
+                    raise Fault(base + pos, "the checksum of a record is wrong")
+                yield base + pos, _decode(kind, payload, base + pos)
+                pos += needed
                 continue
-        data, base, at = data[at:], base + at, 0
-        piece = disk.read(name, base + len(data), max(_READ_BYTES, needed - len(data)))
-        if not piece:
+        data, base, pos = data[pos:], base + pos, 0
+        block = disk.read(name, base + len(data), max(_READ_BYTES, needed - len(data)))
+        if not block:
             if data:
                 raise Fault(base, "the last record is cut short")
             return
-        data += piece
+        data += block
 
 
 def _decode(kind: int, payload: bytes, offset: int) -> Record:

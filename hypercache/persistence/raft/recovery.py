@@ -1,4 +1,4 @@
-"""The Raft log read back after a restart: strictly, and without guesses (docs/internals/durability.md)."""
+"""Raft log recovery. Anything but a torn tail is reported as corruption (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
 
 
 class Found(msgspec.Struct):
-    """What a log holds."""
+    """The result of reading a log."""
 
-    segments: list[tuple[int, int]]  # number and previous index of each segment that counts, ascending; none for an empty directory
-    leftovers: list[int]  # numbers of segments that nothing needs any more
+    segments: list[tuple[int, int]]  # number and previous index of each live segment, ascending
+    leftovers: list[int]  # numbers of obsolete segments
     state: HardState  # term, vote and commit index
     terms: Terms
-    entries: list[LogEntry]  # those behind the snapshot
-    end: int = 0  # where what is sound of the last segment ends, in bytes
-    size: int = 0  # the last segment's length, bytes
-    begin: int = 0  # where the batch begins that is not ended there; ``end`` where there is none
+    entries: list[LogEntry]  # the entries after the snapshot
+    end: int = 0  # offset at which the valid records of the last segment end
+    size: int = 0  # size of the last segment in bytes
+    begin: int = 0  # offset of the unterminated batch; equals ``end`` if there is none
 
 
 def read_log(disk: Disk, cluster_id: int, node_id: int, snapshot: SnapshotMeta | None) -> Found:
-    """Read a log; nothing is changed.
+    """Read a log without changing it.
 
-    ``snapshot``: the newest one there; None for none. Raises LogDamagedError where it is damaged, or a part of it is missing,
-    ConfigurationError where it is another node's, OSError where it cannot be read.
+    ``snapshot`` is the newest snapshot, if any. Raises LogDamagedError if the log is corrupt or incomplete, ConfigurationError if
+    it belongs to another node, and OSError if it cannot be read.
     """
     return _Reader(disk, cluster_id, node_id, snapshot).read()
 
@@ -52,15 +52,15 @@ class _Reader:
     def read(self) -> Found:
         disk, found = self._disk, self._found
         numbers = segment_numbers(disk.names())
-        if numbers and not self._is_begun(numbers[-1]):
+        if numbers and not self._has_header(numbers[-1]):
             found.leftovers.append(numbers.pop())
         if not numbers:
             if self._snapshot is not None or found.leftovers not in ([], [1]):
                 reason = "the log is missing: with it the node's vote, and what it has acknowledged"
                 raise damaged(disk, segment_name(1), 0, reason)
             return found
-        heads = [(number, self._head(number)) for number in _last_run(numbers)]
-        start = max((place for place, (_, head) in enumerate(heads) if head.prev_index <= self._covered), default=-1)
+        heads = [(number, self._head(number)) for number in _consecutive_tail(numbers)]
+        start = max((index for index, (_, head) in enumerate(heads) if head.prev_index <= self._covered), default=-1)
         if start < 0:
             number, head = heads[0]
             reason = f"the segment before it is missing: it begins behind entry {head.prev_index}"
@@ -74,8 +74,8 @@ class _Reader:
             self._read_segment(number, head, last=number == numbers[-1])
         return found
 
-    def _is_begun(self, number: int) -> bool:
-        """Whether the head of the last segment was written; the one before it is the last one else."""
+    def _has_header(self, number: int) -> bool:
+        """Return whether the last segment's header was written. If not, the previous segment is the real last one."""
         records = read_records(self._disk, segment_name(number))
         read = 0
         try:
@@ -115,7 +115,7 @@ class _Reader:
         name = segment_name(number)
         found, terms = self._found, self._found.terms
         if (head.prev_index, head.prev_term) != (terms.last, terms.last_term):
-            # A snapshot took the place of all before.
+            # A snapshot replaced everything before this segment.
             if head.prev_index > self._covered:
                 raise damaged(self._disk, name, 0, f"it follows entry {head.prev_index}, the segment before ends with {terms.last}")
             found.terms = Terms(head.prev_index, head.prev_term)
@@ -148,15 +148,15 @@ class _Reader:
                 raise Fault(offset, f"the term falls from {found.state.term} to {record.term}", sound=True)
             found.state = HardState(record.term, record.vote, max(record.commit, found.state.commit))
         elif isinstance(record, AppendEntries):
-            self._take_entries(offset, record)
+            self._apply_entries(offset, record)
         else:
             raise Fault(offset, "the beginning of a segment inside of one", sound=True)
 
-    def _take_entries(self, offset: int, record: AppendEntries) -> None:
+    def _apply_entries(self, offset: int, record: AppendEntries) -> None:
         found, terms = self._found, self._found.terms
         prev, entries = record.prev_log_index, record.entries
         if prev < terms.first:
-            # What the segments before held from there on was replaced; it is covered by the snapshot.
+            # This overwrites entries of earlier segments, which the snapshot covers.
             terms = found.terms = Terms(prev, record.prev_log_term)
             found.entries.clear()
         if not entries or prev > terms.last or terms.at(prev) != record.prev_log_term:
@@ -180,8 +180,8 @@ def _require_begin(offset: int, record: LogBatch, begin: int) -> None:
         raise Fault(offset, f"a batch that began at {begin} ends as one from {record.begin}", sound=True)
 
 
-def _last_run(numbers: list[int]) -> list[int]:
-    """Return the last numbers without a gap: what is before one was being removed."""
+def _consecutive_tail(numbers: list[int]) -> list[int]:
+    """Return the trailing consecutive numbers. Segments before a gap were being removed."""
     start = len(numbers) - 1
     while start and numbers[start - 1] == numbers[start] - 1:
         start -= 1

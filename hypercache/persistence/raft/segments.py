@@ -1,4 +1,4 @@
-"""The segments of the Raft log: each batch is durable before the next one is appended (docs/internals/durability.md)."""
+"""Raft log segments. Each batch is durable before the next is appended (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 
 def state_record(state: HardState) -> bytes:
-    """Return the record of term, vote and commit index."""
+    """Encode term, vote and commit index as a record."""
     return LogState(state.term, state.vote, state.commit).encode_frame()
 
 
 class RaftSegments(SegmentedLog):
-    """The segments of the Raft log. Of each it knows the index of the entry that its first one follows."""
+    """The segments of the Raft log, each with the index of the entry that precedes it."""
 
     def __init__(
         self,
@@ -39,43 +39,44 @@ class RaftSegments(SegmentedLog):
         self._manifest = manifest
 
     def resume(self, end: int, size: int, begin: int) -> None:
-        """Append to the last one again; what was found in it is then followed by a batch, and never again taken for torn.
+        """Reopen the last segment, and terminate its recovered records so that they are never again mistaken for a torn tail.
 
-        It is sound up to ``end``, which ends the batch from ``begin`` on, and ``size`` long. Raises DiskFullError if nothing fits.
+        ``end`` is the end of its valid data, ``begin`` the start of its last batch, and ``size`` its file size. Raises
+        DiskFullError if nothing fits.
         """
         self._file = self._disk.open(self.name)
         self.end = self._head_end = end
         if size > end:
             self._file.truncate(end)
-            # Before anything is appended: what was cut off must not come back behind it.
+            # Sync before appending, so that the truncated data cannot reappear after the new data.
             self._file.sync()
         self._file.reserve(self._segment_bytes)
         self.append(LogBatch(begin).encode_frame())
         if begin < end:
             self._confirm()
-        self._name_last(self._disk.size(self.name))
+        self._update_manifest(self._disk.size(self.name))
 
     def begin(self, prev_index: int, prev_term: int, state: HardState) -> None:
-        """Begin another one, whose first entry follows the one of that index and term; the one before is whole then.
+        """Finish the current segment and start one that follows the entry with this index and term.
 
-        Raises DiskFullError: it does not fit, or is denied (NoFileError); the one before remains the last.
+        Raises DiskFullError, or NoFileError if access is denied; the current segment then remains the last.
         """
         number = self.number + 1
         head = LogSegment(self._cluster_id, self._node_id, number, prev_index, prev_term).encode_frame() + state_record(state)
         self._follow(number, head + LogBatch(0).encode_frame(), prev_index)
-        self._name_last(self._disk.size(self.name))
+        self._update_manifest(self._disk.size(self.name))
 
     def append_unsynced(self, batch: bytes) -> int | None:
-        """Append a batch, its end included, and make nothing durable.
+        """Append a terminated batch without syncing.
 
-        Returns the descriptor of the file that is to be synced before anything else is done; None where only `append` will do, and
-        nothing was done.
+        Returns the descriptor that must be synced before any other call, or None, with nothing written, if `append` must be used
+        instead.
         """
         descriptor = self._opened.descriptor()
         return None if descriptor is None or AMBIGUOUS in batch or self._add(batch) is not None else descriptor
 
     def append(self, batch: bytes) -> None:
-        """Append a batch, its end included, and make it durable. Raises DiskFullError: it does not fit; nothing of it is there."""
+        """Append a terminated batch and sync it. Raises DiskFullError, with nothing written, if it does not fit."""
         full = self._add(batch)
         self._opened.sync()
         if full is not None:
@@ -84,15 +85,15 @@ class RaftSegments(SegmentedLog):
             self._confirm()
 
     def _confirm(self) -> None:
-        """Append an empty batch, which shows that the one before is durable.
+        """Append an empty batch as proof that the previous one is durable.
 
-        Without it that is durable all the same: only, a flipped bit in it could now be taken for a hole.
+        Without it, a flipped bit in a batch with long runs of zeros could be mistaken for an unwritten sector.
         """
         self._add(LogBatch(self.end).encode_frame())
         self._opened.sync()
 
     def compact(self, index: int) -> int:
-        """Remove the segments that hold nothing behind an index; return the index that the first one left follows."""
+        """Remove the segments with no entries after ``index``. Return the index that precedes the remaining log."""
         numbers = list(self._segments)
         keep = 0
         while keep + 1 < len(numbers) and self._segments[numbers[keep + 1]] <= index:
@@ -101,14 +102,14 @@ class RaftSegments(SegmentedLog):
         return next(iter(self._segments.values()))
 
     def close(self) -> None:
-        """Cut off what was reserved, and let go."""
+        """Trim the preallocated space and close the file."""
         if self._file is not None:
-            # It is cut only where nobody would miss what is cut off.
-            if self._name_last(self.end):
+            # Trim only once the manifest has the shorter size.
+            if self._update_manifest(self.end):
                 self._finish()
             self._file.close()
             self._file = None
 
-    def _name_last(self, size: int) -> bool:
-        """Have it written down which one is the last, and how long it is at least; return whether it is."""
+    def _update_manifest(self, size: int) -> bool:
+        """Record the last segment and its minimum size in the manifest. Return whether that succeeded."""
         return self._manifest is None or self._manifest.keep(log={self.name: size})

@@ -1,4 +1,4 @@
-"""The snapshots of a node's directory: the newest one is read, a newer one takes its place (docs/internals/durability.md)."""
+"""Raft snapshot files: saving, receiving, installing and reading (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ class _Snapshot(msgspec.Struct, frozen=True):
 
 
 class Snapshots:
-    """The snapshots of one directory. The log's thread installs, another one saves and loads, the loop reads.
+    """The snapshots in one directory. The log thread installs, another thread saves and loads, and the event loop reads.
 
-    What raises OSError leaves the disk in a state that is not known. Raises LogDamagedError where the newest one is damaged,
-    OSError where it cannot be read.
+    After an OSError the state of the disk is unknown. The constructor raises LogDamagedError if the newest snapshot is corrupt, and
+    OSError if it cannot be read.
     """
 
     def __init__(self, disk: Disk, manifest: Manifest | None = None) -> None:
@@ -56,19 +56,19 @@ class Snapshots:
 
     @property
     def newest(self) -> SnapshotMeta | None:
-        """What the newest one stands for; None where there is none."""
+        """Metadata of the newest snapshot, or None."""
         newest = self._newest
         return newest.meta if newest else None
 
     def clear_leftovers(self) -> bool:
-        """Remove what a crash left: older ones and parts; return whether there was anything."""
-        left = [name for name in self._disk.names() if name.endswith(PART_SUFFIX)]
-        for name in left:
+        """Remove older snapshots and temporary files left by a crash. Return whether there were any."""
+        temporary = [name for name in self._disk.names() if name.endswith(PART_SUFFIX)]
+        for name in temporary:
             self._disk.remove(name)
-        return bool(self._remove_older() or left)
+        return bool(self._remove_older() or temporary)
 
     def save(self, meta: SnapshotMeta, stream: Iterable[bytes]) -> None:
-        """Write one, durably, unless a newer one is there. Raises DiskFullError: it does not fit; the one before is still there."""
+        """Durably write a snapshot unless a newer one exists. On DiskFullError the previous one remains."""
         if not self._is_newer(meta):
             return
         writer: SnapshotWriter | None = None
@@ -92,9 +92,9 @@ class Snapshots:
         self._put(writer, meta)
 
     def take(self, chunks: Iterable[Chunk]) -> None:
-        """Write chunks of one on its way in; each follows the one before, or begins anew.
+        """Write chunks of an incoming snapshot. Each continues the previous one or starts a new snapshot.
 
-        Raises DiskFullError: they do not fit; `rewind` makes them count for nothing.
+        Raises DiskFullError if they do not fit; use `rewind` to undo them.
         """
         try:
             for chunk in chunks:
@@ -106,12 +106,12 @@ class Snapshots:
             raise refused from error
 
     def mark(self) -> tuple[SnapshotWriter | None, int]:
-        """Return how much of a snapshot has come in, for `rewind`."""
+        """Return the progress of the incoming snapshot, for `rewind`."""
         writer = self._incoming
         return writer, len(writer.places.offsets) if writer else 0
 
     def rewind(self, mark: tuple[SnapshotWriter | None, int]) -> None:
-        """Take back what came in since a mark."""
+        """Discard the chunks received since a mark."""
         writer, frames = mark
         if writer is not None and writer is self._incoming:
             writer.truncate(frames)
@@ -119,7 +119,7 @@ class Snapshots:
             self._abandon_incoming()
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Make the one that came in the newest, durably."""
+        """Durably make the incoming snapshot the newest."""
         writer = self._incoming
         if writer is None:
             assert not self._is_newer(meta), "no chunk of the snapshot that is installed came in"
@@ -132,9 +132,9 @@ class Snapshots:
         self._put(writer, meta)
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, bool] | None:
-        """Return a piece of the newest one's stream and whether it is the last (`hypercache.raft.SnapshotReader`).
+        """Return a chunk of the newest snapshot and whether it is the last (`hypercache.raft.SnapshotReader`).
 
-        Raises LogDamagedError where it is damaged there, OSError where it cannot be read.
+        Raises LogDamagedError if the frame is corrupt, and OSError if it cannot be read.
         """
         newest = self._newest
         if newest is None or newest.meta.index != index or offset >= newest.places.size:
@@ -149,9 +149,9 @@ class Snapshots:
         return data, offset + len(data) == newest.places.size
 
     def load(self) -> Iterator[bytes]:
-        """Yield the pieces of the newest one behind its header, one frame at a time; it stays while it is read.
+        """Yield the newest snapshot's data after its header, frame by frame. The file is not removed meanwhile.
 
-        Raises LogDamagedError where it is damaged, OSError where it cannot be read.
+        Raises LogDamagedError if it is corrupt, and OSError if it cannot be read.
         """
         with self._lock:
             snapshot = self._newest
@@ -174,21 +174,21 @@ class Snapshots:
                         self._remove_older()
 
     def close(self) -> None:
-        """Let go of what comes in."""
+        """Close the incoming snapshot's file."""
         if self._incoming is not None:
             self._incoming.close()
             self._incoming = None
 
     def _take(self, chunk: Chunk) -> None:
         if self._newest is not None and self._newest.meta.index >= chunk.index:
-            # It is here already: only the log behind it could not be begun.
+            # Already installed: only starting the log after it had failed.
             return
         if not chunk.offset:
             self._abandon_incoming()
             self._incoming = SnapshotWriter(self._disk, _INCOMING_NAME, chunk.index, chunk.term)
         writer = self._incoming
         if writer is None or (writer.index, writer.term, writer.places.size) != (chunk.index, chunk.term, chunk.offset):
-            # Written once more after the disk was full, and given up for another one already.
+            # A retry after a full disk, of a snapshot that has since been abandoned for another.
             self._abandon_incoming()
             return
         writer.append(chunk.data, done=chunk.done)
@@ -214,7 +214,7 @@ class Snapshots:
             self._remove_older()
 
     def name_newest(self) -> None:
-        """Have it written down which one must be there."""
+        """Record the newest snapshot in the manifest."""
         if self._manifest is not None:
             newest = self._newest
             self._manifest.keep(snapshot={newest.name: self._disk.size(newest.name)} if newest is not None else {})
@@ -224,7 +224,7 @@ class Snapshots:
         if newest is None:
             return []
         older: list[str] = []
-        # What cannot be removed now does no harm.
+        # A file that cannot be removed now is harmless.
         with suppress(DeniedError):
             names = self._disk.names()
             older += (name for name in names if _NAME.fullmatch(name) and name != newest.name and name not in self._loading)
@@ -233,44 +233,44 @@ class Snapshots:
         return older
 
     def _open(self, index: int, term: int, name: str) -> _Snapshot:
-        """Find the frames of a snapshot by their headers, and read the first one."""
-        places = Places()
-        at, size = 0, self._disk.size(name)
+        """Index a snapshot's frames by their headers, and read the configuration from the first."""
+        frame_index = Places()
+        pos, size = 0, self._disk.size(name)
         done = False
-        while at < size and not done:
-            head = self._disk.read(name, at, FIXED_BYTES)
+        while pos < size and not done:
+            head = self._disk.read(name, pos, FIXED_BYTES)
             if len(head) < FIXED_BYTES:
-                raise damaged(self._disk, name, at, "the snapshot is cut short")
+                raise damaged(self._disk, name, pos, "the snapshot is cut short")
             magic, version, kind, length, _ = HEADER.unpack_from(head)
             if (magic, version, kind) != (MAGIC_NUMBER, BASE_VERSION, InstallSnapshot.TYPE) or length < FIXED_BYTES - HEADER_BYTES:
-                raise damaged(self._disk, name, at, "no record of a snapshot begins here")
+                raise damaged(self._disk, name, pos, "no record of a snapshot begins here")
             data_bytes = length + HEADER_BYTES - FIXED_BYTES
             record = InstallSnapshot.decode_payload(head[HEADER_BYTES:-4] + bytes(4))
-            if (record.last_included_index, record.last_included_term, record.offset) != (index, term, places.size):
+            if (record.last_included_index, record.last_included_term, record.offset) != (index, term, frame_index.size):
                 raise damaged(
-                    self._disk, name, at, f"the record is not the one at {places.size} of snapshot {index} of term {term}"
+                    self._disk, name, pos, f"the record is not the one at {frame_index.size} of snapshot {index} of term {term}"
                 )
-            places.add(data_bytes)
-            at += FIXED_BYTES + data_bytes
+            frame_index.add(data_bytes)
+            pos += FIXED_BYTES + data_bytes
             done = record.done
-        if not done or at != size:
-            raise damaged(self._disk, name, min(at, size), "the snapshot does not end where its file does")
-        snapshot = _Snapshot(SnapshotMeta(index, term), name, places)
+        if not done or pos != size:
+            raise damaged(self._disk, name, min(pos, size), "the snapshot does not end where its file does")
+        snapshot = _Snapshot(SnapshotMeta(index, term), name, frame_index)
         try:
             configuration, _ = split_stream(self._frame(snapshot, 0).data)
         except MalformedMessageError as error:
             raise damaged(self._disk, name, 0, str(error)) from None
-        return _Snapshot(SnapshotMeta(index, term, configuration), name, places)
+        return _Snapshot(SnapshotMeta(index, term, configuration), name, frame_index)
 
     def _frame(self, snapshot: _Snapshot, number: int) -> InstallSnapshot:
-        at, size = snapshot.places.place(number)
-        data = self._disk.read(snapshot.name, at, size)
+        pos, size = snapshot.places.place(number)
+        data = self._disk.read(snapshot.name, pos, size)
         reason = "a record of the snapshot is cut short"
         if len(data) == size:
             magic, version, kind, length, checksum = HEADER.unpack_from(data)
             payload = data[HEADER_BYTES:]
             reason = "the checksum of a record of the snapshot is wrong"
-            sound = (magic, version, kind, length) == (MAGIC_NUMBER, BASE_VERSION, InstallSnapshot.TYPE, len(payload))
-            if sound and crc32(payload) == checksum:
+            valid = (magic, version, kind, length) == (MAGIC_NUMBER, BASE_VERSION, InstallSnapshot.TYPE, len(payload))
+            if valid and crc32(payload) == checksum:
                 return InstallSnapshot.decode_payload(payload)
-        raise damaged(self._disk, snapshot.name, at, reason)
+        raise damaged(self._disk, snapshot.name, pos, reason)

@@ -1,4 +1,4 @@
-"""Which term each entry of the log has, without the entries."""
+"""Index-to-term map of a Raft log, without the entries."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Terms:
-    """The terms of a log, as runs: they change seldom."""
+    """The terms of a log, run-length encoded because they rarely change."""
 
     __slots__ = ("_starts", "_terms", "last")
 
@@ -22,7 +22,7 @@ class Terms:
         self.last = index
 
     def copy(self) -> Terms:
-        """Return one that changes by itself."""
+        """Return an independent copy."""
         other = Terms.__new__(Terms)
         other._starts, other._terms, other.last = self._starts.copy(), self._terms.copy(), self.last
         return other
@@ -38,13 +38,13 @@ class Terms:
         return self._terms[-1]
 
     def at(self, index: int) -> int:
-        """Return the term of an entry; -1 where it is not known."""
+        """Return the term of an entry, or -1 if it is unknown."""
         if not self._starts[0] <= index <= self.last:
             return -1
         return self._terms[bisect_right(self._starts, index) - 1]
 
     def replace(self, first_index: int, entries: Sequence[LogEntry]) -> None:
-        """Take entries in place of all that is there from ``first_index`` on, which is known or follows the last."""
+        """Replace everything from ``first_index`` on with ``entries``. The index must not leave a gap."""
         assert self._starts[0] < first_index <= self.last + 1, "entries that do not follow the log"
         starts, terms = self._starts, self._terms
         while starts[-1] >= first_index:
@@ -59,8 +59,8 @@ class Terms:
                 terms.append(entry.term)
 
     def forget(self, index: int) -> None:
-        """Forget the terms before an index."""
+        """Drop the terms before an index."""
         if self._starts[0] < index <= self.last:
-            at = bisect_right(self._starts, index) - 1
-            del self._starts[:at], self._terms[:at]
+            pos = bisect_right(self._starts, index) - 1
+            del self._starts[:pos], self._terms[:pos]
             self._starts[0] = index

@@ -1,4 +1,4 @@
-"""What clients hear of the log of a node's own stores, where each write is to be durable before its reply."""
+"""Reply barrier and write rejection for the store log under ``fsync = always``."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 MISCONF: Final = "MISCONF the log of the stores cannot be written, the disk is full: the command was not run"
-"""The error line to a write that found the disk full."""
+"""Error reply for a write that arrives while the disk is full."""
 
 
 class LogGuard:
-    """Holds the replies to writes of one store until the disk has them (`hypercache.resp.contracts.Guard`)."""
+    """Holds the replies to a store's writes until they are on disk (`hypercache.resp.contracts.Guard`)."""
 
     __slots__ = ("_floor", "_log", "_store", "_stores")
 
@@ -29,9 +29,9 @@ class LogGuard:
         self._floor = store.floor
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
-        """Hold the replies to commands that have just been run, where one of them writes and not all is durable."""
+        """Hold the replies of a batch that has just run, if it includes a write and some change is not yet durable."""
         store = self._store
-        # Those of a store of level `quorum` wait for the disks of a majority. A flush is no key's change.
+        # Writes to quorum stores wait for a majority's disks instead. A flush changes no key, so check the floor.
         changed = store.level != QUORUM and (store.dirty or store.floor != self._floor or self._log.unwritten or self._log.full)
         if not changed and not any(each.dirty and each.level != QUORUM for each in self._stores()):
             return False
@@ -43,9 +43,9 @@ class LogGuard:
 
 
 class FullDisk:
-    """Refuses writes before they run while the disk is full, so that nobody reads what was refused.
+    """Rejects writes before they run while the disk is full, so that no client reads a rejected write.
 
-    It is a `hypercache.resp.contracts.Pressure` that has nobody wait.
+    It is a `hypercache.resp.contracts.Pressure` that never blocks.
     """
 
     __slots__ = ("_clock", "_log")
@@ -55,11 +55,11 @@ class FullDisk:
         self._clock = clock
 
     def admits(self, store: Store, entry: Command) -> bool:
-        """Say whether a command may run."""
+        """Return whether a command may run."""
         return not self._log.full or "write" not in entry.flags
 
     def wait(
         self, store: Store, entry: Command, size: int, until: float, done: Callable[[str | None], None], *, fetches: bool
     ) -> None:
-        """Refuse a command."""
+        """Reject a command."""
         self._clock.callLater(0, done, MISCONF)

@@ -1,7 +1,7 @@
-"""The log of a node's own stores, as it is fed: what changed in a turn is written at once (docs/internals/durability.md).
+"""Writer of the store log: one batch for the changes of each reactor iteration (docs/internals/durability.md).
 
-It holds keys, not values: what is written is what a key is when its turn comes, so that a slow disk costs memory by keys alone. One
-thing happens at a time: a batch is written, or a file is made durable, or the next one is begun; what changes meanwhile waits.
+The writer queues keys, not values, and reads each value when it builds the batch, so a slow disk costs memory only for keys. One
+operation runs at a time (a write, a sync or a segment rotation); changes made meanwhile wait.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ if TYPE_CHECKING:
 
 _log = Logger()
 NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: whether this command will last is not known"
-"""The error line to a write that has run, and is in memory: it is written when there is room, if the node lives until then."""
+"""Error reply for a write that has run in memory. It reaches the disk once there is space, if the node survives."""
 
-_FOLLOWED_BYTES: Final = 1024
-"""Of a longer value a change of the deadline alone is written, of a shorter one the whole."""
+_TTL_ONLY_MIN_BYTES: Final = 1024
+"""For values above this size, a TTL change is logged without the value."""
 
 
 class _Pending:
-    """What is to be written of one store."""
+    """The unwritten changes of one store."""
 
     __slots__ = ("corrected", "flushed", "keys", "store")
 
@@ -45,12 +45,12 @@ class _Pending:
         self.store = store
         self.keys: Outbox[None] = Outbox(sys.maxsize)
         self.flushed = False
-        # The stamp above which none counts that was written before; 0 where all do.
+        # After a clock correction, the stamp above which earlier records are invalid; 0 for none.
         self.corrected = 0
 
 
 class StoreLog(Sink):
-    """Writes what changes, in the order in which it changed."""
+    """Appends the stores' changes to the log in order."""
 
     def __init__(
         self,
@@ -68,72 +68,72 @@ class StoreLog(Sink):
         self._segments = segments
         self._stores = stores
         self._levels = levels
-        # The last store of each name that the log tells of, by the entry that made it.
+        # By store name, the creation index of the latest incarnation in the log.
         self._latest = {store.name: store.created for store in stores()}
         self._journal = journal
         self._changes = changes
         self._fsync = fsync
         self._clock = clock
         self._now_hlc = now_hlc
-        self._failed = failed  # called where the disk has failed, and the process must end
+        self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
         self._waiting: list[Callable[[str | None], None]] = []
-        # What is being written: its batches, the one that is next, and who waits for all of them.
+        # The write in progress: its remaining batches, the next batch, and the callbacks that wait for all of them.
         self._batches: Iterator[bytes] = iter(())
         self._batch: bytes | None = None
         self._awaited: list[Callable[[str | None], None]] = []
-        self._turns: list[Callable[[int, str], None]] = []
+        self._rotation_waiters: list[Callable[[int, str], None]] = []
         self._busy = False
         self._sync_timer: Any = None
         self._sync_due = False
         self._stopped: Callable[[], None] | None = None
         self._retry_due = False
-        # What the files have of long values.
+        # The stamps of large values in the log, on which deltas can build.
         self._acknowledged = AcknowledgedStamps()
-        # When another file is asked for again.
-        self._file_at = 0.0
-        self.full = False  # whether the disk is full: nothing is written until there is room
-        # What is wrong with the log; empty where nothing is. Where the system denies the next file the present one goes on.
+        # Earliest time for the next attempt to create a segment.
+        self._next_segment_at = 0.0
+        self.full = False  # whether the disk is full, so that writing is suspended
+        # The current error, or empty. If creating a segment is denied, writing continues in the current one.
         self.fault = ""
-        self.delayed = self.batches = 0  # `delayed`: how often a batch was ready while the file was being made durable
+        self.delayed = self.batches = 0  # `delayed`: how often changes had to wait for a running sync
 
     @property
     def pending_keys(self) -> int:
-        """How many keys wait to be written."""
+        """The number of keys waiting to be written."""
         return sum(len(each.keys) for each in self._pending.values())
 
     @property
     def unwritten(self) -> bool:
-        """Whether something that was told is not written, or under `ALWAYS` not durable."""
+        """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
         return bool(self._busy or self._pending or self._batch or self._awaited or self._waiting)
 
     @property
     def is_syncing(self) -> bool:
-        """Whether the disk is being waited for."""
+        """Whether a disk operation is in progress."""
         return self._busy
 
-    # What changes
+    # Sink
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Take note of a flush: what was noted before is under the floor, or is written behind it."""
+        """Queue a flush. Keys queued earlier are either below the floor or written after it."""
         self._pending_of(store).flushed = True
 
     def correcting(self, store: Store, limit: int) -> None:
-        """Take note that the clock was ahead: what was written under later stamps must not win over what is written from now on."""
+        """Queue a clock correction, so that records with future stamps do not win over those written from now on."""
         self._pending_of(store).corrected = limit
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Take note of keys that were changed here."""
+        """Queue locally changed keys."""
         self._pending_of(store).keys.add(None, whole, deadlines)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Take note of keys that were changed from elsewhere."""
+        """Queue keys replicated from other nodes."""
         self._pending_of(store).keys.add_copies(None, keys)
 
     def turned(self) -> None:
-        """Write what the turn has brought, unless something is being written."""
+        """Write this reactor iteration's changes, unless the disk is busy."""
         if not self._busy:
-            self._go_on()
+            self._advance()
         elif self._pending and self._fsync != ALWAYS:
             self.delayed += 1
 
@@ -143,10 +143,10 @@ class StoreLog(Sink):
             pending = self._pending[store.name] = _Pending(store)
         return pending
 
-    # Who waits
+    # Waiting and control
 
     def wait(self, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` when all that has changed by now is durable, or with the error line where the disk is full."""
+        """Call ``done`` when all changes so far are durable, or with an error reply if the disk is full."""
         if self.full:
             self._clock.callLater(0, done, NOT_KEPT)
         else:
@@ -154,17 +154,17 @@ class StoreLog(Sink):
             self._changes.poke()
 
     def turn_over(self, done: Callable[[int, str], None]) -> None:
-        """Begin a new segment as soon as may be.
+        """Rotate to a new segment as soon as possible.
 
-        ``done``: called with its number, when all that had changed before is in those before it; with 0 and the reason where there
-        can be none now.
+        ``done`` gets the new segment's number once all earlier changes are in the previous segments, or 0 and the reason if
+        rotation fails.
         """
-        self._turns.append(done)
+        self._rotation_waiters.append(done)
         if not self._busy:
-            self._go_on()
+            self._advance()
 
     def drop_before(self, number: int) -> None:
-        """Remove the segments before the one of that number."""
+        """Remove the segments before ``number``."""
         self._journal.run(partial(self._segments.drop_before, number), self._dropped)
 
     def _dropped(self, _: object, error: BaseException | None) -> None:
@@ -172,34 +172,34 @@ class StoreLog(Sink):
             self._failed(error)
 
     def stop(self, done: Callable[[], None]) -> None:
-        """Write all that is left, end the log, and call ``done``; nothing may change any more."""
+        """Write the remaining changes, close the log and call ``done``. No changes may follow."""
         self._stopped = done
         if not self._busy:
-            self._go_on()
+            self._advance()
 
     # Writing
 
-    def _told(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> Iterator[bytes]:
-        """Return the batches that tell what has changed."""
+    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> Iterator[bytes]:
+        """Return the batches for a set of changes."""
         stores = {store.name: store for store in self._stores()}
         batch = Batch()
         for name in generation.keys() | levels.keys():
             store = generation[name].store if name in generation else stores.get(name)
-            # After a start the log of the control plane tells of earlier ones again.
+            # After a restart, replaying the cluster state recreates earlier incarnations: ignore those.
             if store is not None and store.created > self._latest.get(name, 0):
                 self._latest[name] = store.created
                 batch.begun(name.encode(), store.created, store.stamp)
-        told = {stores[name]: changed for name, changed in levels.items() if name in stores}
-        return _batches(batch, list(generation.values()), told, self._acknowledged)
+        epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores}
+        return _batches(batch, list(generation.values()), epochs_by_store, self._acknowledged)
 
-    def _go_on(self) -> None:
-        """Do the next thing until one has to be waited for."""
+    def _advance(self) -> None:
+        """Run the next operations until one has to wait for the disk."""
         while not self._busy:
             if self._batch is None:
                 self._batch = next(self._batches, None)
             if self._batch is not None:
                 if self.full and not self._retry_due:
-                    self._refuse_turns()
+                    self._fail_rotations()
                     if self._stopped is not None:
                         self._end()
                     return
@@ -209,14 +209,14 @@ class StoreLog(Sink):
             awaited, self._awaited = self._awaited, []
             for done in awaited:
                 done(None)
-            # Under `ALWAYS` they come in the batches that follow, which are more than one thing alone could wait for.
+            # Leave out the writes of a paused script: they go into a later batch.
             self._changes.drain(halves=False)
             levels = self._levels.changed()
             if self._pending or self._waiting or levels:
                 generation, self._pending = self._pending, {}
                 self._awaited, self._waiting = self._waiting, []
-                self._batches = self._told(generation, levels)
-            elif self._turns:
+                self._batches = self._encode_changes(generation, levels)
+            elif self._rotation_waiters:
                 self._begin_segment()
             elif self._stopped is not None:
                 self._end()
@@ -228,7 +228,7 @@ class StoreLog(Sink):
 
     def _write(self, batch: bytes) -> None:
         segments = self._segments
-        if not segments.has_room(len(batch)) and self._clock.seconds() >= self._file_at:
+        if not segments.has_room(len(batch)) and self._clock.seconds() >= self._next_segment_at:
             self._busy = True
             self._journal.run(partial(segments.begin, self._now_hlc()), self._begun)
         elif self._fsync == ALWAYS:
@@ -238,17 +238,17 @@ class StoreLog(Sink):
             error: BaseException | None = None
             try:
                 segments.append_unsynced(batch)
-            except Exception as fault:  # noqa: BLE001 - judged where those of the journal are
+            except Exception as fault:  # noqa: BLE001 - handled like an error from the journal
                 error = fault
             self._settle(error)
 
     def _written(self, _: object, error: BaseException | None) -> None:
         self._busy = False
         self._settle(error)
-        self._go_on()
+        self._advance()
 
     def _settle(self, error: BaseException | None) -> None:
-        """Take note of how the writing of a batch went."""
+        """Handle the result of writing a batch."""
         if error is None:
             self.batches += 1
             self._batch = None
@@ -259,38 +259,38 @@ class StoreLog(Sink):
             if self._fsync == EVERYSEC and self._sync_timer is None:
                 self._sync_timer = self._clock.callLater(PERSIST_SYNC_SECONDS, self._sync_later)
         elif isinstance(error, DiskFullError):
-            self._fill_up(error)
+            self._on_disk_full(error)
         else:
             self._fail(error)
 
     def _begun(self, _: object, error: BaseException | None) -> None:
         self._busy = False
         if isinstance(error, NoFileError):
-            self._go_without(error)
+            self._on_segment_denied(error)
         elif isinstance(error, DiskFullError):
-            self._fill_up(error)
+            self._on_disk_full(error)
         elif error is not None:
             self._fail(error)
         else:
-            self._has_file()
-        # There may be room now, here or in the present one; whether for the batch, too, will show.
+            self._on_segment_created()
+        # There may be space now, in the new segment or the current one: retry the batch to find out.
         self._retry_due = self.full and (error is None or isinstance(error, NoFileError))
-        self._go_on()
+        self._advance()
 
-    def _go_without(self, error: NoFileError) -> None:
-        """Write on into the present file, and ask for another one after a while."""
+    def _on_segment_denied(self, error: NoFileError) -> None:
+        """Keep writing to the current segment, and retry creating a new one later."""
         if not self.fault:
             _log.error("{reason}; the log goes on in the file before, and this is tried again", reason=error)
         self.fault = str(error)
-        self._file_at = self._clock.seconds() + PERSIST_RETRY_SECONDS
+        self._next_segment_at = self._clock.seconds() + PERSIST_RETRY_SECONDS
 
-    def _has_file(self) -> None:
+    def _on_segment_created(self) -> None:
         if self.fault and not self.full:
             self.fault = ""
             _log.info("the log of the stores has another file")
 
-    def _fill_up(self, error: DiskFullError) -> None:
-        """Refuse who waits, and try the same batch again after a while."""
+    def _on_disk_full(self, error: DiskFullError) -> None:
+        """Fail the waiters, and retry the same batch later."""
         if not self.full:
             _log.error("{reason}; what changes is kept in memory until there is room", reason=error)
         self.full = True
@@ -304,39 +304,39 @@ class StoreLog(Sink):
     def _try_again(self) -> None:
         self._retry_due = True
         if not self._busy:
-            self._go_on()
+            self._advance()
 
     def _begin_segment(self) -> None:
         self._busy = True
-        turns, self._turns = self._turns, []
+        rotation_waiters, self._rotation_waiters = self._rotation_waiters, []
 
         def begun(number: int, error: BaseException | None) -> None:
             self._busy = False
             if isinstance(error, NoFileError):
-                self._go_without(error)
+                self._on_segment_denied(error)
             elif error is None:
-                self._has_file()
+                self._on_segment_created()
             elif not isinstance(error, DiskFullError):
                 self._fail(error)
                 return
-            for done in turns:
+            for done in rotation_waiters:
                 done(number or 0, "" if error is None else str(error))
-            self._go_on()
+            self._advance()
 
         self._journal.run(partial(self._segments.begin, self._now_hlc()), begun)
 
-    def _refuse_turns(self) -> None:
-        turns, self._turns = self._turns, []
-        for done in turns:
+    def _fail_rotations(self) -> None:
+        rotation_waiters, self._rotation_waiters = self._rotation_waiters, []
+        for done in rotation_waiters:
             done(0, self.fault)
 
-    # What makes it durable
+    # Syncing
 
     def _sync_later(self) -> None:
         self._sync_timer = None
         self._sync_due = True
         if not self._busy:
-            self._go_on()
+            self._advance()
 
     def _sync(self) -> None:
         self._sync_due = False
@@ -349,7 +349,7 @@ class StoreLog(Sink):
         if error is not None:
             self._fail(error)
         else:
-            self._go_on()
+            self._advance()
 
     def _end(self) -> None:
         self._busy = True
@@ -367,7 +367,7 @@ class StoreLog(Sink):
         self._journal.run(partial(self._segments.close, self._now_hlc(), whole=self._batch is None), ended)
 
     def _fail(self, error: BaseException) -> None:
-        # Nothing is written any more.
+        # Stay busy, so that nothing more is written.
         self._busy = True
         self._failed(error)
 
@@ -375,9 +375,9 @@ class StoreLog(Sink):
 def _batches(
     batch: Batch, generation: list[_Pending], levels: dict[Store, dict[int, int]], acknowledged: AcknowledgedStamps
 ) -> Iterator[bytes]:
-    """Yield the batches that tell what has changed; each record as it is when its batch is made.
+    """Yield the batches for a set of changes, reading each record when its batch is built.
 
-    That a slot is in sync comes behind the records, and that it is not before them: a part of all that claims nothing too much.
+    "In sync" markers come after the records and "out of sync" markers before them, so that no prefix of the log claims too much.
     """
     for store, changed in levels.items():
         lost = {slot: 0 for slot, level in changed.items() if not level}
@@ -392,12 +392,12 @@ def _batches(
             batch.flush(name, store.floor)
         changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())
         while True:
-            left = batch.put_held(store, name, changes)
-            if left is not None:
-                _add(batch, store, name, *left, acknowledged)
+            special = batch.put_held(store, name, changes)
+            if special is not None:
+                _add(batch, store, name, *special, acknowledged)
             if batch.size >= PERSIST_BATCH_BYTES:
                 yield batch.take()
-            elif left is None:
+            elif special is None:
                 break
     for store, changed in levels.items():
         reached = {slot: level for slot, level in changed.items() if level}
@@ -411,28 +411,28 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
-        long = record.size >= AMENDED_VALUE_MIN_BYTES and store.arbiter is None
-        if change.follows and change.stamp == stamp and record.size > _FOLLOWED_BYTES:
+        large = record.size >= AMENDED_VALUE_MIN_BYTES and store.arbiter is None
+        if change.follows and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
-        elif not long or not _amend(batch, store, name, key, record, acknowledged.of(store.name, key)):
+        elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
             batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
-        if long:
+        if large:
             acknowledged.told(store.name, key, stamp, whole=True)
         return
     stamp = store.tombstone(key)
     if not stamp and not change.follows and change.floor == store.floor:
-        # Gone without a trace (it was evicted): what the log has of it must not come back.
+        # The key left no tombstone (it was evicted), but its logged version must not be restored.
         stamp = change.stamp
     if stamp:
         batch.delete(name, key, stamp, store.vector_of(key, stamp))
 
 
-def _amend(batch: Batch, store: Store, name: bytes, key: bytes, record: Record, stands: int) -> bool:
-    """Add the commands that made a long value of the one that the files have; False where these are not known, or no shorter.
+def _add_deltas(batch: Batch, store: Store, name: bytes, key: bytes, record: Record, logged_stamp: int) -> bool:
+    """Log a large value as the commands applied since its logged version. Return False if those are unknown or too large.
 
-    Each has a record of its own: a snapshot may have the value as it was between two of them.
+    Each command gets its own record, because a snapshot may contain the value as it was between two of them.
     """
-    steps = store.operation_log.steps(key, stands, record.stamp) if stands else None
+    steps = store.operation_log.steps(key, logged_stamp, record.stamp) if logged_stamp else None
     if steps is None or sum([each.size for each in steps]) >= record.size:
         return False
     for each in steps:

@@ -1,7 +1,7 @@
 """Encoding and decoding of store log records, which are stamped wire frames (docs/internals/durability.md).
 
-Every record is a ReplicateData in a version 0x02 frame, as a peer would be sent it; its number is its place in the batch that it
-was written in. A LogBatch ends each batch, a StoreFile begins each file.
+Each record is a ReplicateData in a version 0x02 frame, as sent to a peer. Its number is its index in the batch. A LogBatch ends
+each batch, and a StoreFile starts each file.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ SEGMENT: Final = 1
 SNAPSHOT: Final = 2
 BASE: Final = 3
 END: Final = 4
-"""What a StoreFile is: see there."""
+"""Values of `StoreFile.kind`."""
 
 _BEGUN: Final = b"*2\r\n$16\r\nHYPERCACHE.BEGUN\r\n$8\r\n"
 _LEVELS: Final = b"*2\r\n$17\r\nHYPERCACHE.LEVELS\r\n"
@@ -74,23 +74,23 @@ _LAYOUT: Final = ReplicateData.LAYOUT
 
 
 class Batch:
-    """Frames of one batch, as they are made."""
+    """Builder for the frames of one batch."""
 
     __slots__ = ("_pieces", "count", "size")
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
-        self.count = self.size = 0  # `size`: how long they are, in bytes; `count`: how many records they hold
+        self.count = self.size = 0  # number of records, and their size in bytes
 
     def take(self) -> bytes:
-        """Return the frames, and begin anew."""
+        """Return the frames and reset the builder."""
         data = b"".join(self._pieces)
         self._pieces = []
         self.count = self.size = 0
         return data
 
     def put(self, store: bytes, key: bytes, value: bytes, deadline: int, stamp: int, vector: dict[int, int] | None = None) -> None:
-        """Add a record, with what it has seen where its stamp does not say that; a value over `PERSIST_PART_BYTES` in parts."""
+        """Add a record, with its version vector if it has one. Values over `PERSIST_PART_BYTES` are split into chunks."""
         ttl = ttl_of(deadline, stamp)
         if len(value) > PERSIST_PART_BYTES:
             self._put_parts(set_message(store.decode(), key, value, ttl), stamp, vector)
@@ -100,21 +100,21 @@ class Batch:
             self._add(_SET, ttl, store, key, value, stamp)
 
     def put_copied(self, store: bytes, copy: Frozen, limit: int) -> list[Row] | None:
-        """Add the next records of a frozen copy, about so many, or until the batch is full.
+        """Add about ``limit`` records from a frozen table, or fewer if the batch fills up.
 
-        Returns those that must be put one by one; None at the end.
+        Returns the records that the caller must add individually, or None at the end.
         """
         if frames_of_copy is None:
             return copy.take(limit) or None
-        # One at least: none is the end.
+        # Ask for at least one byte, because an empty result means the end.
         frames, count, rows = frames_of_copy(copy, store, self.count, max(1, PERSIST_BATCH_BYTES - self.size), limit)
         self._add_frames(frames, count)
         return rows if rows or count else None
 
     def put_held(self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]]) -> tuple[bytes, Change] | None:
-        """Add the records of changed keys as they are now, until the batch is full.
+        """Add the current records of changed keys until the batch is full.
 
-        Returns the first key that must be looked at by itself, with its change; None where there is none.
+        Returns the first key that the caller must handle itself, with its change, or None.
         """
         if frames_of_keys is None or store.has_vectors:
             return next(changes, None)
@@ -124,41 +124,41 @@ class Batch:
         return left
 
     def delete(self, store: bytes, key: bytes, stamp: int, vector: dict[int, int] | None = None) -> None:
-        """Add a deletion, with what it has seen where its stamp does not say that."""
+        """Add a tombstone, with its version vector if it has one."""
         if vector is not None:
             self._add_extended(ReplicateData(_DELETE, 0, store.decode(), key, b""), stamp, More(vector))
         else:
             self._add(_DELETE, 0, store, key, b"", stamp)
 
     def expire(self, store: bytes, key: bytes, deadline: int, stamp: int, follows: int) -> None:
-        """Add a change of deadline of the record whose stamp is ``follows``."""
+        """Add a TTL change of the record whose stamp is ``follows``."""
         message = ReplicateData(_EXPIRE, ttl_of(deadline, stamp), store.decode(), key, b"")
         self._add_extended(message, stamp, More(follows=follows))
 
     def amend(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
-        """Add a command that changed a long value."""
+        """Add a delta: a command that changed a large value."""
         message = ReplicateData(_APPLY, ttl_of(deadline, change.stamp), store.decode(), key, bulks(change.command))
         self._add_extended(message, change.stamp, More(follows=change.follows))
 
     def begun(self, store: bytes, created: int, stamp: int) -> None:
-        """Add that the store is the one that an entry of the control plane made: what was written before of another one is void."""
+        """Add a marker that the store was created at log index ``created``. It voids the records of earlier incarnations."""
         self._add(_APPLY, 0, store, b"", _BEGUN + _NUMBER.pack(created) + _END, stamp)
 
     def levels(self, store: bytes, levels: Mapping[int, int], stamp: int) -> None:
-        """Add the synced epochs of slots with their primaries; 0 where nothing is proved any more."""
+        """Add the synced epochs of slots; 0 means that a slot is no longer known to be in sync."""
         packed = b"".join([_LEVEL.pack(slot, level) for slot, level in levels.items()])
         self._add(_APPLY, 0, store, b"", b"%s$%d\r\n%s\r\n" % (_LEVELS, len(packed), packed), stamp)
 
     def corrected(self, store: bytes, limit: int) -> None:
-        """Add that no stamp above this one counts that was written before: the clock was ahead."""
+        """Add a clock correction: no earlier record may keep a stamp above ``limit``."""
         self._add(_APPLY, 0, store, b"", _CORRECTED, limit)
 
     def flush(self, store: bytes, floor: int) -> None:
-        """Add a floor: what is at or under it does not exist."""
+        """Add a flush: records at or below the floor are deleted."""
         self._add(_APPLY, 0, store, b"", FLUSH_COMMAND, floor)
 
     def _add(self, operation: int, ttl: int, store: bytes, key: bytes, value: bytes, stamp: int) -> None:
-        # Spelt out, since each write of a client comes this way: by the declaration it takes twice the time.
+        # Hand-coded because every client write passes here; the generic encoder takes twice as long.
         head = _HEAD.pack(_NUMBERED_STAMPED, self.count, *halves(stamp), operation, len(store), len(key), len(value), ttl)
         payload = b"".join((head, store, key, value))
         size = len(payload)
@@ -180,27 +180,27 @@ class Batch:
 
     def _put_parts(self, message: ReplicateData, stamp: int, vector: dict[int, int] | None) -> None:
         first, size = self.count, len(message.value)
-        # Not copied before it must be: that takes long.
-        whole: Any = memoryview(message.value)
+        # Avoid copying the large value until it is framed.
+        view: Any = memoryview(message.value)
         for offset in range(0, size, PERSIST_PART_BYTES):
-            part = replace(message, value=whole[offset : offset + PERSIST_PART_BYTES])
+            part = replace(message, value=view[offset : offset + PERSIST_PART_BYTES])
             self._add_extended(part, stamp, More(vector, part=Part(first, offset, size)))
 
 
 def begun_in(value: bytes) -> int | None:
-    """Return the entry that made a store, where a record tells of that (`Batch.begun`)."""
+    """Return the creation index if the value is a store creation marker (`Batch.begun`), otherwise None."""
     if not value.startswith(_BEGUN) or len(value) != len(_BEGUN) + _NUMBER.size + len(_END):
         return None
     return int(_NUMBER.unpack_from(value, len(_BEGUN))[0])
 
 
 def is_correction(value: bytes) -> bool:
-    """Say whether a record tells that stamps before it were too far ahead (`Batch.corrected`)."""
+    """Return whether the value is a clock correction marker (`Batch.corrected`)."""
     return value == _CORRECTED
 
 
 def levels_in(value: bytes) -> dict[int, int] | None:
-    """Return the synced epochs of slots, where a record tells of that (`Batch.levels`)."""
+    """Return the synced epochs by slot if the value is such a marker (`Batch.levels`), otherwise None."""
     if not value.startswith(_LEVELS):
         return None
     packed = value[value.index(_END, len(_LEVELS)) + len(_END) : -len(_END)]
@@ -208,31 +208,31 @@ def levels_in(value: bytes) -> dict[int, int] | None:
 
 
 class StoreReader:
-    """Reads what a file holds, piece by piece: records, a run of them at a time, and the marks between them."""
+    """Incremental reader of a store file. Yields runs of records and the markers between them."""
 
     def __init__(self, disk: Disk, name: str) -> None:
         self._disk = disk
         self._name = name
         self._base = 0
-        self.data = b""  # a piece of the file
-        self.at = 0  # where in it the next frame begins; who reads may take some of them by itself, and move this
+        self.data = b""  # the buffered part of the file
+        self.at = 0  # position of the next frame in `data`; a caller that consumes frames itself may advance it
 
     @property
     def offset(self) -> int:
-        """Where in the file the next frame begins."""
+        """The file offset of the next frame."""
         return self._base + self.at
 
     def __iter__(self) -> Iterator[tuple[int, list[Extended] | Mark]]:
-        """Yield what the file holds, and where each begins. It holds one piece of the file, and one record, at a time.
+        """Yield each run of records or marker, with its file offset.
 
-        Raises Fault where what comes next is no record.
+        Raises `BadRecord` at the first invalid record.
         """
         while True:
             offset, needed = self.offset, self._needed()
             if len(self.data) - self.at >= needed:
                 run: list[Extended] = []
                 if _LAYOUT is not None:
-                    # It takes none where a mark comes first.
+                    # The scan consumes nothing if the next frame is a marker.
                     self.at = _LAYOUT.scan(self.data, self.at, PERSIST_RECORD_MAX_BYTES, run.append, Extended, Extension)
                 yield offset, run or self.take()
             elif not self.read_on(needed):
@@ -241,7 +241,7 @@ class StoreReader:
                 return
 
     def take(self) -> list[Extended] | Mark:
-        """Take one frame, which is there as a whole. Raises Fault where it is no record."""
+        """Consume one fully buffered frame. Raises `BadRecord` if it is invalid."""
         _, version, kind, length, checksum = HEADER.unpack_from(self.data, self.at)
         stop = self.at + HEADER_BYTES + length
         payload = self.data[self.at + HEADER_BYTES : stop]
@@ -252,14 +252,14 @@ class StoreReader:
         return found
 
     def read_on(self, needed: int) -> bool:
-        """Have so many bytes from `at` on in `data`, or all up to the end of the file; False where nothing was left to read."""
+        """Buffer at least ``needed`` bytes from `at` on, or the rest of the file. Return False at the end of the file."""
         rest = self.data[self.at :]
         piece = self._disk.read(self._name, self.offset + len(rest), max(PERSIST_READ_BYTES, needed - len(rest)))
         self.data, self._base, self.at = rest + piece, self.offset, 0
         return bool(piece)
 
     def _needed(self) -> int:
-        """Return how long the next frame is, or, where that is not known yet, its header."""
+        """Return the size of the next frame, or the header size if the header is incomplete."""
         if len(self.data) - self.at < HEADER_BYTES:
             return HEADER_BYTES
         magic, version, kind, length, _ = HEADER.unpack_from(self.data, self.at)

@@ -1,4 +1,4 @@
-"""A node's own stores read back after a restart: strictly, step by step (docs/internals/durability.md)."""
+"""Incremental recovery of the stores from their snapshot and log (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -56,9 +56,9 @@ _APPLY: Final = int(Operation.APPLY)
 
 
 class FilledStore(Protocol):
-    """What is filled; `hypercache.store.Store` is the one. Its time stands still: nothing expires while it is filled.
+    """The subset of `hypercache.store.Store` that recovery uses. Its clock is frozen meanwhile, so nothing expires.
 
-    The compiled core fills its table by itself, as these methods would.
+    The compiled core writes to the table directly, with the same effect as these methods.
     """
 
     table: Any
@@ -67,42 +67,42 @@ class FilledStore(Protocol):
     created: int
 
     def discard_all(self) -> None:
-        """Empty the store as if nothing had ever been in it."""
+        """Reset the store to its initial, empty state."""
 
     def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int) -> bool:
-        """Take a record unless what is held is as late."""
+        """Apply a record unless the local version is at least as new."""
 
     def apply_delete(self, key: bytes, stamp: int) -> bool:
-        """Take a deletion unless what is held is as late."""
+        """Apply a deletion unless the local version is at least as new."""
 
     def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int) -> bool | None:
-        """Take a change of deadline; None where the record that it follows is not held."""
+        """Apply a TTL change. Return None if its base record is missing."""
 
     def apply_commands(self, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay) -> bool | None:
-        """Take the commands that changed a long value; None where the record that they follow is not held."""
+        """Apply a delta to a large value. Return None if its base record is missing."""
 
     def restore_vector(self, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
-        """Take note of what a record or a deletion has seen."""
+        """Restore the version vector of a record or tombstone."""
 
     def apply_flush(self, stamp: int) -> None:
-        """Drop everything at or under a stamp."""
+        """Drop everything at or below a stamp."""
 
     def correct(self, limit: int, *, anew: bool) -> int:
-        """Have no stamp be above a limit."""
+        """Lower all stamps above a limit."""
 
 
 class FilledStores(Protocol):
-    """Where the stores come from that are filled."""
+    """Provides the stores to recover into."""
 
     def fill(self, name: str) -> FilledStore | None:
-        """Return the store of a name, made where it is missing; None where there may be no more."""
+        """Return a store by name, creating it if needed, or None if no more stores are allowed."""
 
 
 class StoreRecovery:
-    """Fills stores with what a directory holds. Nothing is changed on the disk before `put_right`.
+    """Loads a directory into the stores. The disk is not changed before `repair`.
 
-    Raises LogDamagedError where it is damaged, or a part of it is missing, ConfigurationError where it is another node's, OSError
-    where it cannot be read.
+    Raises LogDamagedError if the data is corrupt or incomplete, ConfigurationError if it belongs to another node, and OSError if it
+    cannot be read.
     """
 
     def __init__(
@@ -115,33 +115,30 @@ class StoreRecovery:
         self._replay = replay
         self._manifest = manifest
         self._by_name: dict[str, FilledStore] = {}
-        # The newest snapshot, what it leaves of no use, and the segment that was being made.
+        # The newest snapshot's number, the files that it makes obsolete, and a segment whose header was never written.
         self._base = 0
         self._leftovers: list[str] = []
         self._unbegun: list[str] = []
-        # Of the last segment: its name, where what is whole of it ends, and whether that must be marked as an end.
+        # Repair of the last segment: its name, the offset to truncate at, and the value of a batch end marker to append, if any.
         self._cut: tuple[str, int, int | None] | None = None
         self._last: StoreFile | None = None
         self._ended = False
         self._parts: _Parts | None = None
-        # `orphans`: changes of a record that was not there; the key is taken for deleted; `homeless`: records of stores for which
-        # there was no place.
+        # `orphans`: changes whose base record was missing, so that the key was deleted. `homeless`: records of stores that could
+        # not be created.
         self.records = self.orphans = self.homeless = 0
         self.bytes_read = self.bytes_total = 0
-        self.stamp = 0  # no stamp that was found is higher; nor was the node's clock
-        # `snapshot_bytes`: how long the snapshot is; 0 where there is none; `saved_ms`: when the snapshot was begun, Unix
-        # milliseconds; 0 where there is none.
+        self.stamp = 0  # upper limit of all stamps and clock readings found
+        # The snapshot's size, and its start time in Unix milliseconds; 0 if there is none.
         self.snapshot_bytes = self.saved_ms = 0
-        self.segments: list[tuple[int, int]] = []  # number and size of each segment that counts, ascending
+        self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
         self.next_number = 1
-        self.complete = False  # whether all is here that earlier starts have acknowledged, for sure; known at the end
-        self.levels: dict[
-            str, FoundLevels
-        ] = {}  # the synced epochs of stores of level `quorum`, by name; proved only where all is here
-        self.cut_bytes = 0  # how much was written at the end of the last segment and was never whole
+        self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
+        self.levels: dict[str, FoundLevels] = {}  # synced epochs of quorum stores by name; valid only if `complete`
+        self.cut_bytes = 0  # size of the torn tail of the last segment
 
     def steps(self) -> Iterator[None]:
-        """Do it; who iterates may pause wherever it yields."""
+        """Run the recovery. The caller may pause at each yield."""
         disk = self._disk
         names = disk.names()
         snapshots = snapshot_numbers(names)
@@ -152,7 +149,7 @@ class StoreRecovery:
         self._leftovers += [snapshot_name(number) for number in snapshots[:-1]]
         if PART_NAME in names:
             self._leftovers.append(PART_NAME)
-        if numbers and not self._is_begun(numbers[-1]):
+        if numbers and not self._has_header(numbers[-1]):
             self._unbegun.append(segment_name(numbers.pop()))
         kept = [number for number in numbers if number >= base]
         self._leftovers += [segment_name(number) for number in numbers if number < base]
@@ -172,18 +169,18 @@ class StoreRecovery:
         self.complete = self._is_complete()
 
     def put_right(self) -> None:
-        """Remove what nothing needs any more, and cut off what was never whole, durably.
+        """Durably remove obsolete files and truncate a torn tail.
 
-        Raises DiskFullError where there is no room to write down what must be there then, OSError where the disk fails.
+        Raises DiskFullError if the manifest cannot be updated for that, and OSError on a disk error.
         """
-        # A process that was killed may have left what the disk does not have yet, names and content.
+        # A killed process may have left unsynced directory entries and data.
         self._disk.sync()
         if self.segments:
             last = self._disk.open(segment_name(self.segments[-1][0]))
             last.sync()
             last.close()
         self._remove(self._leftovers)
-        if not self._name_files() and (self._cut is not None or self._unbegun):
+        if not self._update_manifest() and (self._cut is not None or self._unbegun):
             raise DiskFullError(f"{self._disk.path}: what a crash left cannot be put right: the disk is full, or read-only")
         self._remove(self._unbegun)
         if self._cut is not None:
@@ -202,8 +199,8 @@ class StoreRecovery:
         if names:
             self._disk.sync()
 
-    def _name_files(self) -> bool:
-        """Have it written down which files there are, and how long they are when they are put right; return whether it is."""
+    def _update_manifest(self) -> bool:
+        """Record the files and their sizes after the repair in the manifest. Return whether that succeeded."""
         if self._manifest is None:
             return True
         snapshot = {snapshot_name(self._base): self.snapshot_bytes} if self._base else {}
@@ -227,10 +224,10 @@ class StoreRecovery:
                 elif isinstance(found, LogBatch):
                     done = ended
                     if head is not None and not ended:
-                        yield from self._take_batches(reader, 0, 0)
+                        yield from self._load_batches(reader, 0, 0)
                 elif head is None:
                     head = self._head(name, found, (SNAPSHOT, BASE), number)
-                    yield from self._take_batches(reader, 0, 0)
+                    yield from self._load_batches(reader, 0, 0)
                 else:
                     ended = found.kind == END
                 self.bytes_read = reader.offset
@@ -241,13 +238,13 @@ class StoreRecovery:
         if head.kind == BASE and not followed:
             raise self._damaged(segment_name(number), 0, "the log is missing that the snapshot is followed by")
         if head.kind == SNAPSHOT:
-            # What came after it was not kept.
+            # Writes after this snapshot were not logged, so its synced epochs prove nothing.
             self.levels.clear()
         self.bytes_read = self.snapshot_bytes
         self.saved_ms = head.hlc >> 16
 
-    def _is_begun(self, number: int) -> bool:
-        """Whether the head of the last segment was written; it was being made else."""
+    def _has_header(self, number: int) -> bool:
+        """Return whether the last segment's header was written. If not, a crash interrupted its creation."""
         name = segment_name(number)
         marks = 0
         try:
@@ -265,7 +262,7 @@ class StoreRecovery:
         name = segment_name(number)
         size = self._disk.size(name)
         base = self.bytes_read
-        # Where the last whole batch ends, and up to where the file is durable for sure.
+        # The end of the last complete batch, and the offset up to which the file is known to be durable.
         end = durable = 0
         head: StoreFile | None = None
         batch: list[tuple[int, list[Extended]]] = []
@@ -282,7 +279,7 @@ class StoreRecovery:
                 elif isinstance(found, StoreFile):
                     if head is None:
                         head = self._last = self._head(name, found, (SEGMENT,), number)
-                        if before is not None and before.boot != head.boot and not _is_whole(before, ended, head.boot):
+                        if before is not None and before.boot != head.boot and not _has_all_acknowledged(before, ended, head.boot):
                             self.levels.clear()
                     else:
                         _require(found.kind == END, offset, "the beginning of a file inside of one")
@@ -293,7 +290,7 @@ class StoreRecovery:
                     yield from self._apply_batch(batch)
                     batch.clear()
                     if head is not None and not self._ended:
-                        durable = yield from self._take_batches(reader, base, durable)
+                        durable = yield from self._load_batches(reader, base, durable)
                     end = reader.offset
                     self.bytes_read = base + end
         except Fault as raised:
@@ -309,7 +306,7 @@ class StoreRecovery:
             rest = self._require_torn(name, end, fault)
             self.cut_bytes = content_end(rest)
             if is_batch_end(rest[fault.offset - end :]):
-                # Of the last batch its end alone is missing, which says nothing: the batch is whole.
+                # Only the last batch's end marker is damaged. It carries no data, so the batch is complete.
                 yield from self._apply_batch(batch)
                 end, self.cut_bytes = fault.offset, 0
                 self._cut = (name, end, durable)
@@ -319,7 +316,7 @@ class StoreRecovery:
         self.bytes_read = base + size
 
     def _head(self, name: str, head: StoreFile, kinds: tuple[int, ...], number: int) -> StoreFile:
-        """Hold a file's first record against its name and this node."""
+        """Validate a file's header against its name and this node."""
         if head.node_id != self._node_id:
             raise ConfigurationError(
                 f"{self._disk.path}/{name} is of node {head.node_id}, and this is node {self._node_id}; "
@@ -333,7 +330,7 @@ class StoreRecovery:
         return head
 
     def _require_torn(self, name: str, begin: int, fault: Fault) -> bytes:
-        """Return the file from the end of its last whole batch on, where what is bad behind that was never durable."""
+        """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError."""
         rest = self._disk.read(name, begin, self._disk.size(name))
         if fault.sound or not is_unsynced(rest, begin, fault.offset - begin, KINDS):
             raise self._damaged(name, fault.offset, fault.reason)
@@ -342,9 +339,9 @@ class StoreRecovery:
     def _is_complete(self) -> bool:
         last = self._last
         if last is None:
-            # What was never written was never acknowledged, where no start came before.
+            # An empty log is complete only at the first start.
             return self._boot == 1
-        return _is_whole(last, self._ended, self._boot)
+        return _has_all_acknowledged(last, self._ended, self._boot)
 
     def _damaged(self, name: str, offset: int, reason: str) -> LogDamagedError:
         away = "it" if self._manifest is None else f"it and {self._manifest.path}"
@@ -353,10 +350,10 @@ class StoreRecovery:
 
     # Records
 
-    def _take_batches(self, reader: StoreReader, base: int, durable: int) -> Generator[None, None, int]:
-        """Have the compiled core put the batches that come next into their stores, as long as they are whole and sound.
+    def _load_batches(self, reader: StoreReader, base: int, durable: int) -> Generator[None, None, int]:
+        """Let the compiled core load the following batches, as long as they are complete and valid.
 
-        ``base`` is how many bytes the files before have; ``durable``, and what is returned, up to where the file was durable by the
+        ``base`` is the total size of the preceding files. ``durable`` and the return value are the durable offset according to the
         last batch.
         """
         while whole_batches is not None:
@@ -371,7 +368,7 @@ class StoreRecovery:
                 self.stamp = max(self.stamp, stamp)
                 self.bytes_read = base + reader.offset
                 if count < _COMPILED_STEP_COUNT and reader.at < stop:
-                    # The next one is none of the usual.
+                    # The core cannot handle the next record.
                     offset, found = reader.offset, reader.take()
                     assert isinstance(found, list), "marks are taken with their batch"
                     yield from self._apply(offset, found, first=None)
@@ -386,16 +383,16 @@ class StoreRecovery:
             first += len(run)
 
     def _apply(self, offset: int, run: list[Extended], first: int | None) -> Iterator[None]:
-        """Put a run of records into their stores.
+        """Apply a run of records to their stores.
 
-        ``offset``: where it begins. ``first``: the number in its batch that the first one must have; None for any.
+        ``offset`` is the run's file offset. ``first`` is the required index of its first record in the batch; None for any.
         """
-        for place, event in enumerate(run):
+        for index, event in enumerate(run):
             extension = event.extension
             message: ReplicateData = event.message  # type: ignore[assignment]
             stamp = extension.stamp
-            if not stamp or (first is not None and extension.exchange != first + place):
-                raise Fault(offset, f"record {place} of the run is not the one that belongs there", sound=True)
+            if not stamp or (first is not None and extension.exchange != first + index):
+                raise Fault(offset, f"record {index} of the run is not the one that belongs there", sound=True)
             if stamp > self.stamp:
                 self.stamp = stamp
             store = self._by_name.get(message.store)
@@ -414,7 +411,7 @@ class StoreRecovery:
                     self._apply_rare(offset, store, message, stamp, extension.more)
                 except MalformedMessageError as error:
                     raise Fault(offset, str(error), sound=True) from None
-            if not place % _STEP_COUNT:
+            if not index % _STEP_COUNT:
                 self._forget_received()
                 yield
         self.records += len(run)
@@ -425,20 +422,20 @@ class StoreRecovery:
         operation, key = message.operation, message.key
         sets = operation in SETS and (more is None or more.part is not None or more.version_vector is not None)
         if operation == _APPLY and more is not None and more.follows:
-            held = store.table.stamp_of(key)
+            local_stamp = store.table.stamp_of(key)
             if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
-                _require(held != more.follows, offset, "a command that changed a value, and cannot run here")
+                _require(local_stamp != more.follows, offset, "a command that changed a value, and cannot run here")
                 self.orphans += 1
                 store.apply_delete(key, stamp)
         elif operation == _APPLY:
             self._apply_command(offset, store, message, stamp)
         elif operation == _EXPIRE and more is not None and more.follows:
             if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, more.follows) is None:
-                # Whatever is held of the key is older than what was there.
+                # Any local version of the key is older than the missing base record.
                 self.orphans += 1
                 store.apply_delete(key, stamp)
         elif sets and more is not None and more.part is not None:
-            self._take_part(offset, store, message, stamp, more.part)
+            self._add_chunk(offset, store, message, stamp, more.part)
         elif sets:
             store.apply_put(key, value_set(message), deadline_of(message.ttl, stamp), stamp)
         elif operation == _DELETE:
@@ -467,8 +464,8 @@ class StoreRecovery:
         else:
             raise Fault(offset, "a command that no store's log has", sound=True)
 
-    def _take_part(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, part: Part) -> None:
-        """Put a value together that was written in parts, which follow each other."""
+    def _add_chunk(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, part: Part) -> None:
+        """Reassemble a value from consecutive chunks."""
         parts = self._parts
         if not part.offset:
             parts = self._parts = _Parts(message.key, stamp, part.total)
@@ -481,8 +478,8 @@ class StoreRecovery:
         parts.data += message.value
         if len(parts.data) == part.total:
             self._parts = None
-            whole = value_set(replace(message, value=bytes(parts.data)))
-            store.apply_put(parts.key, whole, deadline_of(message.ttl, stamp), stamp)
+            value = value_set(replace(message, value=bytes(parts.data)))
+            store.apply_put(parts.key, value, deadline_of(message.ttl, stamp), stamp)
 
     def _find(self, name: str) -> FilledStore | None:
         store = self._stores.fill(name)
@@ -491,25 +488,25 @@ class StoreRecovery:
         return store
 
     def _forget_received(self) -> None:
-        """What is read back is no news to anybody."""
+        """Recovered keys must not be reported to the sinks as changes."""
         for store in self._by_name.values():
             if store.received:
                 store.received.clear()
 
 
-def _is_whole(last: StoreFile, ended: bool, boot: int) -> bool:
-    """Say whether a start finds all that the one before had acknowledged, by the last file of that."""
+def _has_all_acknowledged(last: StoreFile, ended: bool, boot: int) -> bool:
+    """Return whether the previous run's last file proves that all its acknowledged writes are on disk."""
     return last.boot == boot - 1 and (last.fsync == ALWAYS or ended)
 
 
-def _require(holds: bool, offset: int, reason: str) -> None:
-    """Refuse a record with the right checksum that does not belong where it stands."""
-    if not holds:
+def _require(condition: bool, offset: int, reason: str) -> None:
+    """Reject a record that has a valid checksum but is out of place."""
+    if not condition:
         raise Fault(offset, reason, sound=True)
 
 
 class _Parts(msgspec.Struct):
-    """A value of which not all parts are there yet."""
+    """A partially reassembled value."""
 
     key: bytes
     stamp: int

@@ -32,14 +32,14 @@ _RETRY_SECONDS: Final = 5.0
 
 
 class SavePoint(msgspec.Struct, frozen=True):
-    """A snapshot is due when so much time has passed since the last one and so many keys have changed."""
+    """A snapshot is due once this many seconds have passed and this many keys have changed since the last one."""
 
     seconds: int
     changes: int
 
 
 def save_points(texts: Iterable[str]) -> tuple[SavePoint, ...]:
-    """Return what ``persistence.snapshot_after`` says. Raises ConfigurationError where one of them is something else."""
+    """Parse ``persistence.snapshot_after``. Raises ConfigurationError for an invalid entry."""
     points = []
     for each in texts:
         words = each.split()
@@ -52,7 +52,7 @@ def save_points(texts: Iterable[str]) -> tuple[SavePoint, ...]:
 
 
 class Saver(Sink):
-    """Makes snapshots, one at a time, and takes the log before them away."""
+    """Writes snapshots, one at a time, and removes the log segments that they replace."""
 
     def __init__(
         self,
@@ -80,88 +80,91 @@ class Saver(Sink):
         self._journal = journal
         self._clock = clock
         self._wall = wall
-        self._timer = timer  # returns seconds that never go back, to measure with
+        self._timer = timer  # monotonic clock, in seconds
         self._now_hlc = now_hlc
         self._number = number
-        self._log = log  # the log that is replaced; None where there is none
+        self._log = log  # the log to compact, if any
         self._segments = segments
         self._manifest = manifest
-        self._told: list[Saved] = []
-        self._told_next: list[Saved] = []
+        self._callbacks: list[Saved] = []
+        self._next_callbacks: list[Saved] = []
         self._hurried = False
         self._file: SnapshotFile | None = None
         self._pieces: Iterator[bytes | None] = iter(())
         self._changes_before = 0
         self._began_at = self._ended_at = 0.0
         self._begun_ms = 0
-        self.changes = 0  # keys changed since the last snapshot, or the last start
-        self.running = self.scheduled = False  # `scheduled`: whether another one follows it
+        self.changes = 0  # keys changed since the last snapshot or startup
+        self.running = self.scheduled = False  # `scheduled`: whether another snapshot follows the running one
         self.saves = 0
-        self.saved_ms = 0  # when the last one was begun, Unix milliseconds
-        self.size = 0  # how long that is, in bytes; 0 where there is none
-        self.last_error: str | None = None  # why the last one failed; None where it did not
-        self.last_seconds = -1.0  # how long it took; -1 where there was none
+        self.saved_ms = 0  # start of the last snapshot, in Unix milliseconds
+        self.size = 0  # size of the last snapshot in bytes; 0 for none
+        self.last_error: str | None = None  # why the last snapshot failed, or None
+        self.last_seconds = -1.0  # duration of the last snapshot; -1 for none
 
-    # What changes
+    # Sink
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Count what was changed here."""
+        """Count local changes."""
         self.changes += len(whole) + len(deadlines)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Count what was changed from elsewhere."""
+        """Count replicated changes."""
         self.changes += len(keys)
 
     def flushed(self, store: Store, floor: int) -> None:
         """Count a flush."""
         self.changes += 1
 
-    # When one is made
+    # Scheduling
 
     @property
     def seconds_running(self) -> float:
-        """How long the one that is being made has taken; -1 where there is none."""
+        """How long the current snapshot has been running, or -1."""
         return self._timer() - self._began_at if self.running else -1.0
 
-    def save(self, told: Saved | None = None, *, hurried: bool = False) -> None:
-        """Make a snapshot; while one is being made, another one after it.
+    def save(self, done: Saved | None = None, *, hurried: bool = False) -> None:
+        """Start a snapshot, or schedule one if another is running.
 
-        ``told``: called when it is made, with None, or with why it could not be. ``hurried``: whether it is made without rest.
+        The callback gets None on success, or the error message. ``hurried`` skips the pauses between slices.
         """
         if self.running:
             self.scheduled = True
-            if told is not None:
-                self._told_next.append(told)
+            if done is not None:
+                self._next_callbacks.append(done)
             return
         self.running = True
         self._hurried = hurried
-        if told is not None:
-            self._told.append(told)
+        if done is not None:
+            self._callbacks.append(done)
         self._began_at = self._timer()
         self._settle()
 
     def hurry(self) -> None:
-        """Make the one that is under way without rest."""
+        """Finish the running snapshot without pauses."""
         self._hurried = True
 
     def is_due(self, points: Iterable[SavePoint], last_ms: int) -> bool:
-        """Whether one is due by what has changed since the last one."""
+        """Return whether a save point has been reached."""
         since = self._wall() - max(self.saved_ms, last_ms) / 1000
         return self._may_try and any(self.changes >= point.changes and since >= point.seconds for point in points)
 
-    def has_outgrown(self, least_bytes: int, growth_percent: int) -> bool:
-        """Whether the log has become long enough to be replaced: at least so many bytes, and so much longer than the snapshot."""
+    def has_outgrown(self, min_bytes: int, growth_percent: int) -> bool:
+        """Return whether the log needs compaction: it has reached both a minimum size and a percentage of the snapshot size."""
         log_bytes = self._segments.size if self._segments is not None else 0
-        return bool(self._may_try and least_bytes and log_bytes >= max(least_bytes, self.size * growth_percent // 100))
+        return bool(self._may_try and min_bytes and log_bytes >= max(min_bytes, self.size * growth_percent // 100))
 
     @property
     def _may_try(self) -> bool:
         return not self.running and (self.last_error is None or self._timer() >= self._ended_at + _RETRY_SECONDS)
 
-    # How it is made
+    # Writing
 
     def _settle(self) -> None:
-        """Begin once the stores have brought back what a flush left: a copy of them would do it all at once."""
+        """Start once the stores have incrementally finished their lazy flushes.
+
+        Freezing them would do that in one blocking step.
+        """
         settling = [store for store in self._stores() if store.settles]
         end = self._timer() + PERSIST_SLICE_SECONDS if settling else 0.0
         for store in settling:
@@ -170,15 +173,15 @@ class Saver(Sink):
                     self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._settle)
                     return
         if self._log is not None:
-            self._log.turn_over(self._turned_over)
+            self._log.turn_over(self._on_rotated)
         else:
             self._begin(self._number)
 
-    def _turned_over(self, number: int, fault: str) -> None:
+    def _on_rotated(self, number: int, failure: str) -> None:
         if number:
             self._begin(number)
         else:
-            self._end(fault)
+            self._end(failure)
 
     def _begin(self, number: int) -> None:
         self._number = number
@@ -187,22 +190,22 @@ class Saver(Sink):
         self._pieces = frozen_pieces(self._stores(), self._levels.all())
         followed = self._log is not None
         self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
-        self._journal.run(partial(self._file.begin, self._now_hlc()), self._go_on)
+        self._journal.run(partial(self._file.begin, self._now_hlc()), self._on_written)
 
-    def _go_on(self, _: object, error: BaseException | None) -> None:
+    def _on_written(self, _: object, error: BaseException | None) -> None:
         if error is not None:
             self._give_up(error)
         else:
             self._step()
 
     def _step(self) -> None:
-        """Encode for a while, until there is something to write."""
+        """Encode for one time slice, or until there is data to write."""
         file = self._file
         assert file is not None, "a snapshot is under way"
         end = self._timer() + PERSIST_SLICE_SECONDS
         for piece in self._pieces:
             if piece is not None:
-                self._journal.run(partial(file.add, piece), self._go_on)
+                self._journal.run(partial(file.add, piece), self._on_written)
                 return
             if self._timer() >= end:
                 self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._step)
@@ -223,23 +226,23 @@ class Saver(Sink):
         self._end(None)
 
     def _give_up(self, error: BaseException | None) -> None:
-        """Remove what there is of it; the one before is still there."""
-        fault = snapshot_fault(self._disk, error) if isinstance(error, OSError) else error
+        """Remove the partial file. The previous snapshot remains."""
+        failure = snapshot_fault(self._disk, error) if isinstance(error, OSError) else error
         file, self._pieces = self._file, iter(())
         assert file is not None, "a snapshot is under way"
-        self._journal.run(file.abandon, lambda _, __: self._end(str(fault)))
+        self._journal.run(file.abandon, lambda _, __: self._end(str(failure)))
 
-    def _end(self, fault: str | None) -> None:
+    def _end(self, failure: str | None) -> None:
         self._file = None
         self.running = False
-        self.last_error = fault
+        self.last_error = failure
         self._ended_at = self._timer()
         self.last_seconds = self._ended_at - self._began_at
-        if fault is not None:
-            _log.error("no snapshot of the stores could be made: {reason}", reason=fault)
-        told, self._told, self._told_next = self._told, self._told_next, []
+        if failure is not None:
+            _log.error("no snapshot of the stores could be made: {reason}", reason=failure)
+        callbacks, self._callbacks, self._next_callbacks = self._callbacks, self._next_callbacks, []
         again, self.scheduled = self.scheduled, False
         if again:
             self.save(hurried=self._hurried)
-        for each in told:
-            each(fault)
+        for each in callbacks:
+            each(failure)

@@ -1,6 +1,6 @@
-"""The segments of the log of a node's own stores (docs/internals/durability.md).
+"""Segments of the store log (docs/internals/durability.md).
 
-What is appended becomes durable with the next `sync`; how often that comes is for who appends to say.
+Appended data becomes durable at the next `sync`; the caller decides how often that happens.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 NO: Final = 0
 EVERYSEC: Final = 1
 ALWAYS: Final = 2
-"""What is promised of the log, as its files say it."""
+"""The fsync policies, as stored in file headers."""
 
 FSYNC: Final = {"no": NO, "everysec": EVERYSEC, "always": ALWAYS}
 PART_NAME: Final = "snapshot.part"
@@ -33,20 +33,20 @@ _SNAPSHOT: Final = re.compile(r"snapshot-(\d{10,})\.hc")
 
 
 def snapshot_name(number: int) -> str:
-    """Return the name of the snapshot that the segments from ``number`` on follow."""
+    """Return the name of the snapshot that precedes segment ``number``."""
     return f"snapshot-{number:010d}.hc"
 
 
 def snapshot_numbers(names: Iterable[str]) -> list[int]:
-    """Return the numbers of the snapshots among file names, ascending."""
+    """Return the snapshot numbers found in a list of file names, ascending."""
     return sorted(int(found[1]) for name in names if (found := _SNAPSHOT.fullmatch(name)))
 
 
 class StoreSegments(SegmentedLog):
-    """The segments of the log of a node's own stores. Of each it knows how long it is.
+    """The segments of the store log, each with its size.
 
-    One call is made at a time, by whatever thread; `append` and `append_unsynced` do not wait for the disk. Whatever raises a
-    StorageError that is no DiskFullError leaves the disk in a state that is not known.
+    Calls must be serialized but may come from any thread. `append` and `append_unsynced` do not wait for the disk. After any
+    StorageError other than DiskFullError the state of the disk is unknown.
     """
 
     def __init__(
@@ -67,10 +67,10 @@ class StoreSegments(SegmentedLog):
         self._fsync = fsync
         self._next = next_number
         self._manifest = manifest
-        # How much of the last one is durable: what the end of each batch says.
+        # The durable offset of the last segment, which each batch end marker records.
         self._durable = 0
-        self.size = sum(self._segments.values())  # how long all are together, in bytes
-        self.written = 0  # how many bytes were appended since the start
+        self.size = sum(self._segments.values())  # total size of all segments in bytes
+        self.written = 0  # bytes appended since startup
 
     @property
     def path(self) -> str:
@@ -79,33 +79,33 @@ class StoreSegments(SegmentedLog):
 
     @property
     def is_synced(self) -> bool:
-        """Whether all that was appended is durable."""
+        """Whether all appended data is durable."""
         return self._durable == self.end
 
     def begin(self, hlc: int) -> int:
-        """Begin another one at a reading of the node's clock; all before is durable then. Return its number.
+        """Sync the current segment, start a new one at clock reading ``hlc``, and return its number.
 
-        Raises DiskFullError: it does not fit; the one before remains the last.
+        Raises DiskFullError if it does not fit; the current segment then remains the last.
         """
         number = self._next
         head = self._mark(SEGMENT, number, hlc) + LogBatch(0).encode_frame()
-        with self._failing():
+        with self._translate_errors():
             self._follow(number, head, len(head))
             self._next = number + 1
             self._durable = len(head)
             self.size += len(head)
-            self._name_files(self._disk.size(self.name))
+            self._update_manifest(self._disk.size(self.name))
         return number
 
     def has_room(self, size: int) -> bool:
-        """Whether a batch of so many bytes belongs into the last one."""
+        """Return whether a batch of ``size`` bytes goes into the last segment."""
         return super().has_room(size + BATCH_END_BYTES)
 
     def append(self, batch: bytes) -> int | None:
-        """Append a batch, into the page cache alone, where that takes no time.
+        """Append a small batch to the page cache.
 
-        Returns the descriptor of the file that must be made durable, before anything else is done; `synced` is called then. None
-        where `write` must do it all. Raises DiskFullError: it does not fit; nothing of it is there.
+        Returns the descriptor that must be synced before any other call, after which the caller calls `synced`. Returns None if
+        `write` must be used instead. Raises DiskFullError, with nothing written, if the batch does not fit.
         """
         descriptor = self._opened.descriptor()
         if descriptor is None or len(batch) > RAFT_LOOP_WRITE_MAX_BYTES:
@@ -114,23 +114,23 @@ class StoreSegments(SegmentedLog):
         return descriptor
 
     def synced(self, error: BaseException | None) -> None:
-        """Take note that what was appended is durable, or why it is not. Raises StorageError where there was an error."""
+        """Handle the result of syncing an appended batch. Raises StorageError if the sync failed."""
         if error is not None:
             raise self._failed(error) from error
         self._durable = self.end
 
     def write(self, batch: bytes) -> None:
-        """Append a batch and make it durable. Raises DiskFullError: it does not fit; nothing of it is there."""
+        """Append a batch and sync it. Raises DiskFullError, with nothing written, if it does not fit."""
         self.append_unsynced(batch)
         self.sync()
 
     def append_unsynced(self, batch: bytes) -> None:
-        """Append a batch and make nothing durable. Raises DiskFullError: it does not fit; nothing of it is there."""
+        """Append a batch without syncing. Raises DiskFullError, with nothing written, if it does not fit."""
         data = batch + LogBatch(self._durable).encode_frame()
-        with self._failing():
+        with self._translate_errors():
             full = self._add(data)
             if full is not None:
-                # What was cut off must not come back behind what is appended next.
+                # Sync, so that the truncated data cannot reappear after the next append.
                 self._opened.sync()
                 self._durable = self.end
                 self._refuse(full, f"{self.name} cannot grow")
@@ -138,33 +138,33 @@ class StoreSegments(SegmentedLog):
         self.written += len(data)
 
     def sync(self) -> None:
-        """Make all that was appended durable."""
-        with self._failing():
+        """Make all appended data durable."""
+        with self._translate_errors():
             self._opened.sync()
         self._durable = self.end
 
     def drop_before(self, number: int) -> None:
-        """Remove the segments before that number: a snapshot holds what they say. What is denied now is done next time."""
+        """Remove the segments before ``number``, which a snapshot covers. If access is denied, the next call retries."""
         before = sum(self._segments.values())
-        with self._failing():
+        with self._translate_errors():
             super().drop_before(number)
         self.size -= before - sum(self._segments.values())
 
     def close(self, hlc: int, *, whole: bool = True) -> None:
-        """End the log, durably. No other call may follow.
+        """Sync and close the log. No other call may follow.
 
-        ``whole``: whether it holds all that was ever said, which is noted. Raises DiskFullError: there is no room to note it; all
-        that was appended is durable.
+        If ``whole``, the log has all changes and gets a clean-shutdown marker. Raises DiskFullError if the marker does not fit; the
+        appended data is still durable.
         """
         file = self._file
         if file is None:
             return
         end = self._mark(END, self.number, hlc) + LogBatch(self.end).encode_frame()
         try:
-            with self._failing():
-                # First what was said, then that it was all. It is cut only where nobody would miss what is cut off.
+            with self._translate_errors():
+                # Sync the data before writing the marker. Trim only once the manifest has the shorter size.
                 file.sync()
-                if self._name_files(self.end):
+                if self._update_manifest(self.end):
                     file.truncate(self.end)
                 file.sync()
                 if whole:
@@ -172,7 +172,7 @@ class StoreSegments(SegmentedLog):
                     file.sync()
                     if full is not None:
                         self._refuse(full, f"{self.name} cannot be ended")
-                    self._name_files(self.end)
+                    self._update_manifest(self.end)
         finally:
             self._file = None
             file.close()
@@ -185,16 +185,16 @@ class StoreSegments(SegmentedLog):
         if self._file is not None:
             self._durable = self._segments[self.number] = self.end
 
-    def _name_files(self, last_bytes: int) -> bool:
-        """Have it written down which files there are, and how long the last one is at least; return whether it is."""
+    def _update_manifest(self, last_bytes: int) -> bool:
+        """Record the segments and the last one's minimum size in the manifest. Return whether that succeeded."""
         if self._manifest is None:
             return True
         sizes = {**self._segments, self.number: last_bytes}
         return self._manifest.keep(log={segment_name(number): size for number, size in sizes.items()})
 
     @contextmanager
-    def _failing(self) -> Iterator[None]:
-        """Tell what the disk has failed to do."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Translate OSError to StorageError."""
         try:
             yield
         except OSError as error:

@@ -27,10 +27,10 @@ _STEP_COUNT: Final = 256
 
 
 class SnapshotFile:
-    """The file of a snapshot on its way; every call may block on the disk, and one is made at a time.
+    """A snapshot file being written. Calls may block on the disk and must be serialized.
 
-    What raises an OSError leaves the file to `abandon`; nothing else on the disk has changed. ``followed``: whether the segments
-    from that number on follow it.
+    After an OSError, call `abandon`; nothing else on disk has changed. ``followed`` is whether log segments from ``number`` on
+    follow the snapshot.
     """
 
     def __init__(
@@ -47,24 +47,24 @@ class SnapshotFile:
         self.size = 0
 
     def begin(self, hlc: int) -> None:
-        """Make the file."""
+        """Create the file and write its header."""
         self._file = self._disk.create(PART_NAME)
         self.add(self._mark(self._kind, hlc))
 
     def add(self, piece: bytes) -> None:
-        """Write what comes next."""
+        """Append data."""
         file = self._file
         assert file is not None, "it is begun first"
         file.append(piece)
         self.size += len(piece)
         self._unsynced_bytes += len(piece)
-        # The log is synced meanwhile, and would have to wait for all that is not written yet.
+        # Sync regularly: otherwise a concurrent sync of the log would wait for all this dirty data.
         if self._unsynced_bytes >= PERSIST_SNAPSHOT_SYNC_BYTES:
             file.sync()
             self._unsynced_bytes = 0
 
     def finish(self, hlc: int) -> None:
-        """Put it in the place of the one before, durably; what it holds, too, is removed then."""
+        """Durably rename the file into place, and remove the files that it replaces."""
         file = self._file
         assert file is not None, "it is begun first"
         self.add(self._mark(END, hlc) + LogBatch(0).encode_frame())
@@ -88,7 +88,7 @@ class SnapshotFile:
         disk.sync()
 
     def abandon(self) -> None:
-        """Remove it; where that is denied the next start does it."""
+        """Remove the file, or leave that to the next start if access is denied."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -100,15 +100,15 @@ class SnapshotFile:
 
 
 def snapshot_fault(disk: Disk, error: OSError) -> StorageError:
-    """Return what is said of a snapshot that could not be written; the one before is still there."""
+    """Return the error for a failed snapshot. The previous snapshot remains."""
     what = f"{disk.path}: a snapshot could not be written"
     return refusal(error, what) or StorageError(f"{what}: {error}")
 
 
 def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
-    """Return the pieces of a snapshot of stores as they are now; they may change while the pieces are asked for.
+    """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
-    Yields a piece, or None where there is none yet: time to rest, perhaps.
+    The iterator yields data, or None at points where the caller may pause.
     """
     frozen = [(store, store.freeze(), store.vectors(), store.floor, store.stamp) for store in stores if store.log is None]
     batch = Batch()
@@ -117,23 +117,23 @@ def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int
         if store.created:
             batch.begun(name, store.created, stamp)
         if levels.get(store.name):
-            # They count only once the snapshot is whole.
+            # These only take effect once the snapshot is complete.
             batch.levels(name, levels[store.name], stamp)
     return _pieces(frozen, batch)
 
 
 def _pieces(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch) -> Iterator[bytes | None]:
-    # Deletions first: the sooner, the nearer to the moment. One that was replaced by a record since is missing, one that was
-    # remembered since is left out; by the log, what follows from both is known.
+    # Tombstones are not frozen, so write them first, as close to the snapshot's time as possible. One that a record has since
+    # replaced is missing, and newer ones are skipped; the log covers both cases.
     for store, _, _, floor, stamp in frozen:
         name = store.name.encode()
         if floor:
             batch.flush(name, floor)
-        for key, buried in store.buried():
-            if floor < buried <= stamp:
-                batch.delete(name, key, buried, store.vector_of(key, buried))
+        for key, deleted_at in store.buried():
+            if floor < deleted_at <= stamp:
+                batch.delete(name, key, deleted_at, store.vector_of(key, deleted_at))
                 if batch.size >= PERSIST_BATCH_BYTES:
-                    yield _ended(batch)
+                    yield _finish_batch(batch)
         yield None
     while frozen:
         store, copy, vectors, _, _ = frozen.pop()
@@ -146,11 +146,11 @@ def _pieces(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
                 vector = vectors.seen_by(key, stamp) if vectors is not None else None
                 batch.put(name, key, encoded(value), deadline, stamp, vector)
                 if batch.size >= PERSIST_BATCH_BYTES:
-                    yield _ended(batch)
-            yield _ended(batch) if batch.size >= PERSIST_BATCH_BYTES else None
+                    yield _finish_batch(batch)
+            yield _finish_batch(batch) if batch.size >= PERSIST_BATCH_BYTES else None
     if batch.count:
-        yield _ended(batch)
+        yield _finish_batch(batch)
 
 
-def _ended(batch: Batch) -> bytes:
+def _finish_batch(batch: Batch) -> bytes:
     return batch.take() + LogBatch(0).encode_frame()

@@ -1,4 +1,4 @@
-"""Cuckoo filters put together: what this node holds, who is told, and what others have told."""
+"""Wiring of the cuckoo filters: the local filters, their pusher, and the filters received from other nodes."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
 
 class Filtering:
-    """The filters of a cache node, or of a proxy, which holds nothing. A proxy has no ``keyspace``."""
+    """The filter components of a cache node or a proxy. A proxy has no ``keyspace`` and only receives filters."""
 
     def __init__(self, ring: RingView, *, clock: Any, keyspace: Keyspace | None = None, changes: Changes | None = None) -> None:
         self.view = FilterView(clock)
         self.view.version = ring.committed.version
-        self.pusher: FilterPusher | None = None  # tells proxies what this node holds; None at a proxy
+        self.pusher: FilterPusher | None = None  # sends the local filters to proxies; None on a proxy
         self._filters: StoreFilters | None = None
         self._changes: Changes | None = None
         if keyspace is not None and changes is not None:
             self._filters = StoreFilters(keyspace, clock=clock, wanted=_is_complete)
-            # Who keeps no filters need not hear of changes.
+            # Subscribe to changes only once a proxy wants filters.
             self._changes = changes
             self.pusher = FilterPusher(
                 self._filters, clock=clock, version=lambda: ring.committed.version, drain=changes.drain, wants=_is_proxy
@@ -39,11 +39,11 @@ class Filtering:
         ring.committed_changed.append(self._ring_changed)
 
     def handler(self) -> ToldHandler:
-        """Return the handler of what others send."""
+        """Return the handler for FilterUpdate messages."""
         return ToldHandler(FilterUpdate, self.view.take, *([self.pusher.take] if self.pusher is not None else []))
 
     def link_up(self, link: PeerLink) -> None:
-        """Tell a peer what is held here, where it wants that."""
+        """Start sending filters to a peer if it is a proxy that supports them."""
         if self.pusher is None or self._filters is None:
             return
         if self._changes is not None and _is_proxy(link) and link.capabilities & Capability.CUCKOO_FILTERS:
@@ -52,27 +52,27 @@ class Filtering:
         self.pusher.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget what a peer told."""
+        """Drop a peer's filters and stop sending to it."""
         self.view.link_down(link)
         if self.pusher is not None:
             self.pusher.link_down(link)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Go on over another link to the same peer."""
+        """Switch to a new link to the same peer."""
         self.view.link_down(old)
         if self.pusher is not None:
             self.link_up(new)
             self.pusher.link_down(old)
 
     def stop(self) -> None:
-        """Tell nobody anything more."""
+        """Stop sending and drop the local filters."""
         if self.pusher is not None:
             self.pusher.stop()
         if self._filters is not None:
             self._filters.deactivate()
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         figures = self.view.figures()
         if self.pusher is not None and self._filters is not None:
             figures["filters_own_bytes"] = self._filters.used_bytes()
@@ -88,7 +88,7 @@ class Filtering:
 
 
 def _is_complete(store: Store) -> bool:
-    """Say whether a key that a store lacks is nowhere else, and whether its readers may hear of a new key a little late."""
+    """Return whether a store can use a filter: a miss is final, and readers tolerate seeing a new key slightly late."""
     return store.level == ASYNC and store.source is None
 
 

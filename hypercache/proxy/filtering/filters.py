@@ -1,10 +1,9 @@
-"""The cuckoo filters of what this node holds: one a store, kept by what `Changes` tells, replaced when too much in it is stale.
+"""Cuckoo filters of this node's keys: one per store, updated from `Changes` and rebuilt when too stale.
 
-A filter is told of every key that is set, and of none that goes: a deletion, an expiry, an eviction or a slot that moved away
-leaves its fingerprint behind, which can only make a no into a maybe. Nothing is taken out singly: a fingerprint may stand for
-several keys, and whether a key that is set was there before nobody says. Instead a filter is filled anew from the keys of the
-store, a slice at a time, when a quarter of it is stale, when it has grown by more than a level, or when it is far too large;
-meanwhile both filters hear of what is set. So at no moment does one lack a key that the store has and that was told.
+Keys are added when set, but never removed: a deleted, expired, evicted or migrated key leaves its fingerprint, which can only cause
+false positives. Removal would be unsafe because a fingerprint may stand for several keys, and a change does not say whether its key
+is new. Instead a filter is rebuilt incrementally from the store's keys when 25% of it is stale, when it has grown by more than one
+level, or when it is far too large. During a rebuild both filters receive new keys, so neither has false negatives.
 """
 
 from __future__ import annotations
@@ -22,99 +21,99 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.store import Keyspace, Store
 
-_ROOM_SHARE: Final = 1.5
-"""A new filter has room for so many times the keys there are."""
+_CAPACITY_FACTOR: Final = 1.5
+"""Capacity of a new filter, relative to the current key count."""
 _STALE_SHARE: Final = 4
-"""One fingerprint in so many may be stale."""
+"""A filter is rebuilt when more than 1 in this many fingerprints is stale."""
 _STALE_MIN_COUNT: Final = 1024
 _LEVELS_COUNT: Final = 2
-_SPACIOUS: Final = 16
-"""A filter with so many places a key gives memory back."""
-_SPACIOUS_MIN_BYTES: Final = 64 * 1024
+_OVERSIZE_FACTOR: Final = 16
+"""A filter with more than this many entries per key is rebuilt to release memory."""
+_OVERSIZE_MIN_BYTES: Final = 64 * 1024
 _ALL: Final = 1 << 62
 
 
 class Filters:
-    """Filters by the names of their stores, each filled by whoever knows the keys, and replaced while it is in use."""
+    """Filters by store name. A filter stays usable while its replacement is being built."""
 
     def __init__(self) -> None:
         self._filters: dict[str, CuckooFilter] = {}
-        self._made: dict[str, CuckooFilter] = {}
-        self.on_change: Callable[[], None] = lambda: None  # called when a filter was made, changed or dropped
+        self._in_progress: dict[str, CuckooFilter] = {}
+        self.on_change: Callable[[], None] = lambda: None  # called when a filter is created, changed or dropped
 
     @property
     def all(self) -> Mapping[str, CuckooFilter]:
-        """The filters that are whole, by store."""
+        """The completed filters, by store."""
         return self._filters
 
     def begin(self, store: str, capacity: int) -> None:
-        """Make a new filter for a store; the one there is stays in use until `finish`. It is to hold ``capacity`` keys."""
-        self._made[store] = made = CuckooFilter(capacity)
-        made.watch()
+        """Start building a filter for ``capacity`` keys. The store's current filter stays in use until `finish`."""
+        self._in_progress[store] = building = CuckooFilter(capacity)
+        building.watch()
 
     def fill(self, store: str, keys: Iterable[bytes]) -> None:
-        """Put keys into the filter that is being made, all those that the store had at any moment since `begin`."""
-        made = self._made.get(store)
-        if made is not None and not all(made.note(hash_of(key)) for key in keys):
+        """Add keys to the filter being built. It must get every key that the store has held since `begin`."""
+        building = self._in_progress.get(store)
+        if building is not None and not all(building.note(hash_of(key)) for key in keys):
             self.drop(store)
 
     def finish(self, store: str) -> None:
-        """Use the new filter from now on: all keys are in it."""
-        made = self._made.pop(store, None)
-        if made is not None:
-            self._filters[store] = made
+        """Replace the store's filter with the completed new one."""
+        building = self._in_progress.pop(store, None)
+        if building is not None:
+            self._filters[store] = building
             self.on_change()
 
     def note(self, store: str, keys: Iterable[bytes]) -> None:
-        """Take note of keys that are in a store now, new or not; one that has gone since does no harm."""
-        filters = [each for each in (self._filters.get(store), self._made.get(store)) if each is not None]
+        """Add keys that were set in a store. Duplicates and keys deleted since are harmless."""
+        filters = [each for each in (self._filters.get(store), self._in_progress.get(store)) if each is not None]
         if not filters:
             return
         for key in keys:
             key_hash = hash_of(key)
             for each in filters:
                 if not each.note(key_hash):
-                    # There are more keys than the largest filter holds: none is better than one that lies.
+                    # The largest possible filter is full. No filter is better than false negatives.
                     self.drop(store)
                     return
         self.on_change()
 
     def drop(self, store: str) -> None:
-        """Have no filter for a store."""
-        self._made.pop(store, None)
+        """Remove a store's filters."""
+        self._in_progress.pop(store, None)
         if self._filters.pop(store, None) is not None:
             self.on_change()
 
     def activate(self) -> None:
-        """Somebody wants the filters."""
+        """Called when the first peer wants the filters."""
 
     def deactivate(self) -> None:
-        """Nobody wants the filters any more."""
+        """Called when no peer wants the filters any more."""
 
     def used_bytes(self) -> int:
-        """Return what the filters take of memory, in bytes."""
-        return sum(each.used_bytes for filters in (self._filters, self._made) for each in filters.values())
+        """Return the filters' memory use in bytes."""
+        return sum(each.used_bytes for filters in (self._filters, self._in_progress) for each in filters.values())
 
 
 class StoreFilters(Filters, Sink):
-    """The filters of a node's stores; a sink of `Changes`. Until `activate` there are none, and they cost nothing."""
+    """Maintains the filters of a node's stores, as a sink of `Changes`. Has no filters and no cost until `activate`."""
 
     def __init__(self, keyspace: Keyspace, *, clock: Any, wanted: Callable[[Store], bool]) -> None:
         super().__init__()
         self._keyspace = keyspace
         self._clock = clock
-        # Says of which stores there is to be a filter: of those in which what this node does not hold is nowhere. A key of a store
-        # with a loader or a storage tier may be had although it is not here.
+        # Selects the stores that get a filter: those where a miss is final. With a loader or a storage tier, a key may exist
+        # although it is not in memory.
         self._wanted = wanted
         self._active = False
         self._timer: Any = None
         self._building: Iterator[None] | None = None
-        # How many keys a store had that no filter would take.
+        # By store, the key count at which no filter was large enough.
         self._given_up: dict[str, int] = {}
-        self.rebuilt = 0  # how many filters were filled from the keys of a store
+        self.rebuilt = 0  # number of completed builds
 
     def activate(self) -> None:
-        """Make filters of all stores that are wanted, and keep them."""
+        """Build and maintain the filters of all selected stores."""
         if not self._active:
             self._active = True
             self._timer = self._clock.callLater(0, self._work)
@@ -126,25 +125,25 @@ class StoreFilters(Filters, Sink):
             self._timer.cancel()
         self._building = None
         self._given_up.clear()
-        for name in {*self._filters, *self._made}:
+        for name in {*self._filters, *self._in_progress}:
             self.drop(name)
 
-    # As a sink
+    # Sink
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Take note of keys that were changed here."""
+        """Add locally changed keys."""
         if self._active:
             self.note(store.name, whole)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Take note of keys that other nodes changed."""
+        """Add keys replicated from other nodes."""
         if self._active:
             self.note(store.name, keys)
 
-    # Upkeep
+    # Maintenance
 
     def _work(self) -> None:
-        """Fill a slice of the filter that is being made, or look whether one has to be made."""
+        """Do one step of the current build, or check whether a build is due."""
         try:
             if self._building is None:
                 name = self._next_to_build()
@@ -170,32 +169,32 @@ class StoreFilters(Filters, Sink):
         return store is not None and store.log is None and self._wanted(store)
 
     def _is_due(self, store: Store) -> bool:
-        kept, keys = self._filters.get(store.name), len(store)
-        if kept is None:
+        current, keys = self._filters.get(store.name), len(store)
+        if current is None:
             return 2 * keys <= self._given_up.get(store.name, 2 * keys)
-        count = kept.count
+        count = current.count
         return (
-            len(kept.levels) > _LEVELS_COUNT
+            len(current.levels) > _LEVELS_COUNT
             or count - keys > max(_STALE_MIN_COUNT, count // _STALE_SHARE)
-            or kept.used_bytes > max(_SPACIOUS_MIN_BYTES, 2 * _SPACIOUS * keys)
+            or current.used_bytes > max(_OVERSIZE_MIN_BYTES, 2 * _OVERSIZE_FACTOR * keys)
         )
 
     def _build(self, name: str) -> Iterator[None]:
-        """Make a store's filter anew; pauses after each slice."""
+        """Rebuild a store's filter, yielding after each slice of keys."""
         store = self._keyspace.stores[name]
-        self.begin(name, int(len(store) * _ROOM_SHARE))
+        self.begin(name, int(len(store) * _CAPACITY_FACTOR))
         done = 0
         for slot in range(SLOTS):
             keys = store.keys_in_slot(slot, _ALL) if store.count_in_slot(slot) else ()
             done += 1
             for start in range(0, len(keys), FILTER_BUILD_SLICE_COUNT):
-                some = keys[start : start + FILTER_BUILD_SLICE_COUNT]
-                self.fill(name, some)
-                done += len(some)
+                key_slice = keys[start : start + FILTER_BUILD_SLICE_COUNT]
+                self.fill(name, key_slice)
+                done += len(key_slice)
                 if done >= FILTER_BUILD_SLICE_COUNT:
                     done = 0
                     yield
-        if name not in self._made:
+        if name not in self._in_progress:
             self._given_up[name] = len(store)
         elif self._keyspace.stores.get(name) is not store:
             self.drop(name)

@@ -1,4 +1,4 @@
-"""Sends this node's cuckoo filters to those who ask less of it for them: the whole first, then what changes."""
+"""Pushes this node's cuckoo filters to peers: a full copy first, then deltas."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
     from hypercache.store.cuckoo import CuckooFilter
 
 
-class _Told(msgspec.Struct):
-    """What one peer was told of one filter."""
+class _Transfer(msgspec.Struct):
+    """Transfer state of one filter to one peer."""
 
-    source: CuckooFilter | None  # the filter; None where the whole must be sent to it
-    cursor: Cursor  # how far its pages were sent
-    sequence: int  # of the last update
-    again_at: float  # before this time the whole is not begun again, by the reactor's clock
+    source: CuckooFilter | None  # the filter being sent; None if a full transfer must start
+    cursor: Cursor  # progress of the full transfer
+    sequence: int  # sequence number of the last update
+    again_at: float  # earliest reactor time for another full transfer
 
 
 class FilterPusher:
-    """Keeps the filters of linked peers in sync with this node's.
+    """Keeps linked peers' copies of this node's filters in sync.
 
-    Changes are sent after `FILTER_PUSH_SECONDS`. Without changes a beat is sent every `FILTER_BEAT_SECONDS`, since a receiver soon
-    distrusts a silent filter. A whole filter is sent a few pages at a time, one link after the other.
+    Changes are sent after `FILTER_PUSH_SECONDS`. Without changes a heartbeat is sent every `FILTER_BEAT_SECONDS`, because receivers
+    stop trusting a silent filter. Full transfers go a few pages at a time, round-robin over the links.
     """
 
     def __init__(
@@ -46,57 +46,57 @@ class FilterPusher:
     ) -> None:
         self._filters = filters
         self._clock = clock
-        self._version = version  # returns the version of the ring that this node goes by
-        # Has `Changes` tell all that has changed until now; every update is behind what the node holds as it is sent.
+        self._version = version  # returns this node's ring version
+        # Drains `Changes`, so that each update reflects the node's keys at the time of sending.
         self._drain = drain
-        self._wants = wants  # says which peers are to have the filters, beside what capability bit 0 says; None for all
-        self._told: dict[PeerLink, dict[str, _Told]] = {}
+        self._wants = wants  # selects among the peers with capability bit 0; None for all
+        self._transfers: dict[PeerLink, dict[str, _Transfer]] = {}
         self._timer: Any = None
-        self._beat_at = 0.0
+        self._heartbeat_at = 0.0
         self._turn = 0
-        # `sent`: how many updates were sent.
+        # Updates and bytes sent.
         self.sent = self.sent_bytes = 0
         filters.on_change = self.poke
 
     def link_up(self, link: PeerLink) -> None:
-        """Tell a peer of the filters, where it takes them."""
+        """Start sending filters to a peer, if it supports and wants them."""
         if not link.capabilities & Capability.CUCKOO_FILTERS or (self._wants is not None and not self._wants(link)):
             return
-        self._told[link] = {}
+        self._transfers[link] = {}
         self._filters.activate()
         self.poke()
 
     def link_down(self, link: PeerLink) -> None:
-        """Tell a peer nothing more."""
-        if self._told.pop(link, None) is not None and not self._told:
+        """Stop sending to a peer."""
+        if self._transfers.pop(link, None) is not None and not self._transfers:
             self._filters.deactivate()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Begin anew over another link to the same peer."""
+        """Start over on a new link to the same peer."""
         self.link_up(new)
         self.link_down(old)
 
     def take(self, link: PeerLink, update: FilterUpdate) -> None:
-        """Send a peer the whole of a filter again, where it wishes that; not more often than every `FILTER_WHOLE_SECONDS`."""
-        told = self._told.get(link, {}).get(update.store) if update.kind == AGAIN else None
-        if told is not None and told.source is not None:
-            told.source = None
+        """Handle a peer's request for a full copy. One is sent at most every `FILTER_WHOLE_SECONDS`."""
+        transfer = self._transfers.get(link, {}).get(update.store) if update.kind == AGAIN else None
+        if transfer is not None and transfer.source is not None:
+            transfer.source = None
             self.poke()
 
     def ring_changed(self) -> None:
-        """Say, at the end of this turn of the reactor, that the filters are those of another version of the ring."""
-        self._beat_at = 0.0
-        if self._told:
+        """Send the new ring version to all peers at the end of this reactor iteration."""
+        self._heartbeat_at = 0.0
+        if self._transfers:
             self._schedule(0)
 
     def poke(self) -> None:
-        """Something has changed: send it soon."""
-        if self._told:
+        """Schedule a push after a filter has changed."""
+        if self._transfers:
             self._schedule(FILTER_PUSH_SECONDS)
 
     def stop(self) -> None:
-        """Send nothing more."""
-        self._told.clear()
+        """Stop sending."""
+        self._transfers.clear()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
@@ -110,75 +110,75 @@ class FilterPusher:
 
     def _push(self) -> None:
         self._timer = None
-        if not self._told:
+        if not self._transfers:
             return
         more = False
         try:
             self._drain()
             now = self._clock.seconds()
-            beat = now >= self._beat_at
-            if beat:
-                self._beat_at = now + FILTER_BEAT_SECONDS
-            for link, tellings in self._told.items():
-                self._void_replaced(link, tellings)
+            heartbeat = now >= self._heartbeat_at
+            if heartbeat:
+                self._heartbeat_at = now + FILTER_BEAT_SECONDS
+            for link, transfers in self._transfers.items():
+                self._invalidate_replaced(link, transfers)
             for name, source in self._filters.all.items():
-                self._tell_changes(name, source, beat=beat)
-            more = self._tell_pages(now)
+                self._send_deltas(name, source, beat=heartbeat)
+            more = self._send_pages(now)
         finally:
             self._schedule(FILTER_PUSH_SECONDS if more else FILTER_BEAT_SECONDS)
 
-    def _void_replaced(self, link: PeerLink, tellings: dict[str, _Told]) -> None:
-        """Have a peer not ask filters that were replaced or dropped; it is told of the new ones from the beginning."""
-        for name, told in list(tellings.items()):
-            kept = self._filters.all.get(name)
-            if told.source is not None and (told.source is not kept or not link.writable):
-                self._send(link, name, told, DELTA, encode_delta(told.source, [], self._version(), 0))
-                told.source = None
-            if kept is None and told.again_at <= self._clock.seconds():
-                del tellings[name]
+    def _invalidate_replaced(self, link: PeerLink, transfers: dict[str, _Transfer]) -> None:
+        """Invalidate a peer's copies of replaced or dropped filters. New filters get a full transfer."""
+        for name, transfer in list(transfers.items()):
+            current = self._filters.all.get(name)
+            if transfer.source is not None and (transfer.source is not current or not link.writable):
+                self._send(link, name, transfer, DELTA, encode_delta(transfer.source, [], self._version(), 0))
+                transfer.source = None
+            if current is None and transfer.again_at <= self._clock.seconds():
+                del transfers[name]
 
-    def _tell_changes(self, name: str, source: CuckooFilter, *, beat: bool) -> None:
-        """Send what changed of a filter since the last push to all who have begun to receive it."""
+    def _send_deltas(self, name: str, source: CuckooFilter, *, heartbeat: bool) -> None:
+        """Send a filter's changes since the last push to all peers whose transfer has started."""
         touched = take_touched(source)
-        if not touched and not beat:
+        if not touched and not heartbeat:
             return
         version = self._version()
         while True:
             following = take_touched(source)
-            not_all = encode_delta(source, touched, version, 0)
-            all_there_is = not_all if following else encode_delta(source, touched, version, LAST)
-            for link, tellings in self._told.items():
-                told = tellings.get(name)
-                if told is not None and told.source is source:
-                    self._send(link, name, told, DELTA, all_there_is if told.cursor.is_at_end(source) else not_all)
+            partial_delta = encode_delta(source, touched, version, 0)
+            final_delta = partial_delta if following else encode_delta(source, touched, version, LAST)
+            for link, transfers in self._transfers.items():
+                transfer = transfers.get(name)
+                if transfer is not None and transfer.source is source:
+                    self._send(link, name, transfer, DELTA, final_delta if transfer.cursor.is_at_end(source) else partial_delta)
             if not following:
                 return
             touched = following
 
-    def _tell_pages(self, now: float) -> bool:
-        """Send the next pages of filters that peers do not have whole; return whether there are more to come."""
-        pending = [(link, name, source) for link in self._told for name, source in self._filters.all.items()]
-        room = FILTER_PUSH_PAGES_COUNT
+    def _send_pages(self, now: float) -> bool:
+        """Send the next pages of unfinished full transfers. Return whether more remain."""
+        pending = [(link, name, source) for link in self._transfers for name, source in self._filters.all.items()]
+        page_budget = FILTER_PUSH_PAGES_COUNT
         more = False
         self._turn += 1
         first = self._turn % len(pending) if pending else 0
         for link, name, source in pending[first:] + pending[:first]:
-            told = self._told[link].setdefault(name, _Told(None, Cursor(), 0, now))
-            while told.source is not source or not told.cursor.is_at_end(source):
-                begins = told.source is not source
-                if not room or not link.usable or not link.writable or (begins and told.again_at > now):
+            transfer = self._transfers[link].setdefault(name, _Transfer(None, Cursor(), 0, now))
+            while transfer.source is not source or not transfer.cursor.is_at_end(source):
+                begins = transfer.source is not source
+                if not page_budget or not link.usable or not link.writable or (begins and transfer.again_at > now):
                     more = True
                     break
-                room -= 1
+                page_budget -= 1
                 if begins:
-                    told.source, told.cursor, told.again_at = source, Cursor(), now + FILTER_WHOLE_SECONDS
-                self._send(link, name, told, WHOLE, told.cursor.take(source, self._version(), first=begins))
+                    transfer.source, transfer.cursor, transfer.again_at = source, Cursor(), now + FILTER_WHOLE_SECONDS
+                self._send(link, name, transfer, WHOLE, transfer.cursor.take(source, self._version(), first=begins))
         return more
 
-    def _send(self, link: PeerLink, name: str, told: _Told, kind: int, data: bytes) -> None:
+    def _send(self, link: PeerLink, name: str, transfer: _Transfer, kind: int, data: bytes) -> None:
         if not link.usable:
             return
-        told.sequence += 1
-        link.send(FilterUpdate(told.sequence, kind, name, data))
+        transfer.sequence += 1
+        link.send(FilterUpdate(transfer.sequence, kind, name, data))
         self.sent += 1
         self.sent_bytes += len(data)

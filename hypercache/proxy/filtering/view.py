@@ -1,10 +1,9 @@
-"""What the filters of other nodes say: whether it is worth asking one of them for a key.
+"""Filters received from other nodes, used to skip requests for keys that do not exist.
 
-A no is certain as far as the node behind it knew when it sent its last update. So it counts only where all of this holds, and the
-answer is "maybe" otherwise: the filter came whole and without a gap; its sender goes by the same version of the ring, since keys
-move between two; something of it was heard within `FILTER_AGE_SECONDS`; and the key is none that was lately written from here,
-whose update may be on its way. What clients wrote elsewhere may be as new as an update takes to arrive: a no is for stores that
-allow that.
+A negative result is exact only as of the sender's last update. It is therefore used only if the filter is complete and had no gap
+in its updates, the sender has the same ring version (keys move between versions), an update arrived within `FILTER_AGE_SECONDS`,
+and the key was not recently written through this node. Writes made elsewhere can be missed until their update arrives, so filters
+are only for stores that allow stale reads.
 """
 
 from __future__ import annotations
@@ -37,50 +36,50 @@ _log = Logger()
 _NEVER: Final = float("-inf")
 
 
-class _Held(msgspec.Struct):
-    """A filter of another node."""
+class _PeerFilter(msgspec.Struct):
+    """A filter received from another node, and its state."""
 
-    link: PeerLink  # over which it came
+    link: PeerLink  # the link on which it arrived
     filter: ReceivedFilter
-    sequence: int = 0  # of its last update
-    trusted_until: float = _NEVER  # until then it may be asked, by the reactor's clock
-    wished: float = _NEVER  # when the whole was asked for last
-    refused: bool = False  # it takes too much memory; it is not asked for again
+    sequence: int = 0  # sequence number of the last update
+    trusted_until: float = _NEVER  # reactor time until which it may be used
+    wished: float = _NEVER  # when a full copy was last requested
+    refused: bool = False  # dropped for exceeding the memory limit; not requested again
 
 
 class FilterView:
-    """The filters that other nodes sent here."""
+    """The filters received from other nodes."""
 
     def __init__(self, clock: Any) -> None:
         self._seconds: Callable[[], float] = clock.seconds
         self._gate = FloodGate(_log, clock, "faulty filters of other nodes")
-        self._held: dict[tuple[int, str], _Held] = {}
+        self._peer_filters: dict[tuple[int, str], _PeerFilter] = {}
         self._bytes = 0
         self._version = 0
-        # Keys written from here, of which the filters may not tell yet.
+        # Keys written through this node that the filters may not include yet.
         self._recent = RecentKeys(clock, seconds=FILTER_AGE_SECONDS, most=FILTER_RECENT_MAX_COUNT)
-        # `spared`: how often a no was given.
-        # `false_positives`: how often a maybe turned out to be wrong, as callers told.
+        # `spared`: requests avoided by a negative result.
+        # `false_positives`: positive results that callers reported as misses.
         self.spared = self.false_positives = 0
 
     @property
     def version(self) -> int:
-        """The version of the ring that this node goes by; whoever follows the ring sets it."""
+        """This node's ring version. The owner updates it when the ring changes."""
         return self._version
 
     @version.setter
     def version(self, version: int) -> None:
         self._version = version
-        for held in self._held.values():
-            if held.filter.version != version:
-                held.trusted_until = _NEVER
+        for peer_filter in self._peer_filters.values():
+            if peer_filter.filter.version != version:
+                peer_filter.trusted_until = _NEVER
 
-    # Asking
+    # Lookups
 
     def may_contain(self, node_id: int, store: str, key: bytes) -> bool:
-        """Say whether a node may hold a key; True too where nothing is known for sure."""
-        held = self._held.get((node_id, store))
-        if held is None or self._seconds() > held.trusted_until or held.filter.contains(hash_of(key)):
+        """Return False only if the node certainly does not have the key."""
+        peer_filter = self._peer_filters.get((node_id, store))
+        if peer_filter is None or self._seconds() > peer_filter.trusted_until or peer_filter.filter.contains(hash_of(key)):
             return True
         if self._recent.may_have(store, key):
             return True
@@ -88,35 +87,37 @@ class FilterView:
         return False
 
     def missing(self, node_id: int, store: str, keys: Iterable[bytes]) -> list[bytes]:
-        """Return those of many keys that a node certainly does not hold."""
-        held = self._held.get((node_id, store))
-        if held is None or self._seconds() > held.trusted_until:
+        """Return the keys that a node certainly does not have."""
+        peer_filter = self._peer_filters.get((node_id, store))
+        if peer_filter is None or self._seconds() > peer_filter.trusted_until:
             return []
         by_hash = {hash_of(key): key for key in keys}
-        absent = [by_hash[each] for each in held.filter.missing(list(by_hash)) if not self._recent.may_have(store, by_hash[each])]
+        absent = [
+            by_hash[each] for each in peer_filter.filter.missing(list(by_hash)) if not self._recent.may_have(store, by_hash[each])
+        ]
         self.spared += len(absent)
         return absent
 
     def wrote(self, store: str, keys: Iterable[bytes]) -> None:
-        """Take note of keys that were written from here, as their reply comes and before anybody sees it."""
+        """Record keys written through this node. Call this before the client sees the write's reply."""
         self._recent.add(store, keys)
 
     def missed(self, node_id: int, store: str, count: int = 1) -> None:
-        """Take note that a node was asked for keys on a maybe, and did not hold them."""
-        held = self._held.get((node_id, store))
-        if held is not None and self._seconds() <= held.trusted_until:
+        """Count false positives: keys that passed the filter but were missing on the node."""
+        peer_filter = self._peer_filters.get((node_id, store))
+        if peer_filter is not None and self._seconds() <= peer_filter.trusted_until:
             self.false_positives += count
 
     def used_bytes(self) -> int:
-        """Return what the filters take of memory, in bytes."""
+        """Return the filters' memory use in bytes."""
         return self._bytes
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         now = self._seconds()
         return {
-            "filters_held": len(self._held),
-            "filters_trusted": sum(now <= held.trusted_until for held in self._held.values()),
+            "filters_held": len(self._peer_filters),
+            "filters_trusted": sum(now <= peer_filter.trusted_until for peer_filter in self._peer_filters.values()),
             "filters_bytes": self._bytes,
             "filters_spared": self.spared,
             "filters_false_positives": self.false_positives,
@@ -125,60 +126,60 @@ class FilterView:
     # Receiving
 
     def take(self, link: PeerLink, update: FilterUpdate) -> None:
-        """Take what a node says of a filter of its own; behind a gap or a fault the whole is asked for again."""
+        """Apply a filter update. After a gap or a malformed update, request a full copy."""
         if update.kind == AGAIN:
             return
         name = (link.node_id, update.store)
-        held = self._held.get(name)
+        peer_filter = self._peer_filters.get(name)
         first = is_first(update.kind, update.data)
-        if held is None:
-            if sum(node_id == link.node_id for node_id, _ in self._held) >= STORES_MAX_COUNT:
+        if peer_filter is None:
+            if sum(node_id == link.node_id for node_id, _ in self._peer_filters) >= STORES_MAX_COUNT:
                 return
-            held = self._held[name] = _Held(link, ReceivedFilter())
+            peer_filter = self._peer_filters[name] = _PeerFilter(link, ReceivedFilter())
         if first:
-            held.link, held.refused = link, False
-        elif held.refused:
+            peer_filter.link, peer_filter.refused = link, False
+        elif peer_filter.refused:
             return
-        elif update.sequence != held.sequence + 1 or held.link is not link:
-            self._void(held)
-            self._ask_again(link, update.store, held)
+        elif update.sequence != peer_filter.sequence + 1 or peer_filter.link is not link:
+            self._invalidate(peer_filter)
+            self._request_full_copy(link, update.store, peer_filter)
             return
-        filter_, before = held.filter, held.filter.used_bytes
-        held.sequence = update.sequence
-        held.trusted_until = _NEVER
+        filter_, before = peer_filter.filter, peer_filter.filter.used_bytes
+        peer_filter.sequence = update.sequence
+        peer_filter.trusted_until = _NEVER
         try:
             filter_.take(update.kind, update.data)
         except MalformedMessageError as error:
             self._gate.error("{address} sent a faulty filter: {reason}", address=link.address, reason=error)
             self._bytes += filter_.used_bytes - before
-            self._void(held)
-            self._ask_again(link, update.store, held)
+            self._invalidate(peer_filter)
+            self._request_full_copy(link, update.store, peer_filter)
             return
         self._bytes += filter_.used_bytes - before
         now = self._seconds()
         if self._bytes > FILTERS_HELD_MAX_BYTES:
             self._gate.warn("the filter of {address} takes too much memory, and is not used", address=link.address)
-            self._void(held)
-            held.refused = True
+            self._invalidate(peer_filter)
+            peer_filter.refused = True
         elif filter_.complete and filter_.version == self._version:
-            held.trusted_until = now + FILTER_AGE_SECONDS
+            peer_filter.trusted_until = now + FILTER_AGE_SECONDS
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget what came over a link: it is lost."""
-        for name in [name for name, held in self._held.items() if held.link is link]:
-            self._bytes -= self._held.pop(name).filter.used_bytes
+        """Drop the filters received on a lost link."""
+        for name in [name for name, peer_filter in self._peer_filters.items() if peer_filter.link is link]:
+            self._bytes -= self._peer_filters.pop(name).filter.used_bytes
 
-    # Inside
+    # Internals
 
-    def _void(self, held: _Held) -> None:
-        self._bytes -= held.filter.used_bytes
-        held.filter = ReceivedFilter()
-        held.trusted_until = _NEVER
-        # Nothing follows this but a new beginning.
-        held.sequence = -1
+    def _invalidate(self, peer_filter: _PeerFilter) -> None:
+        self._bytes -= peer_filter.filter.used_bytes
+        peer_filter.filter = ReceivedFilter()
+        peer_filter.trusted_until = _NEVER
+        # Only the first page of a full transfer is accepted after this.
+        peer_filter.sequence = -1
 
-    def _ask_again(self, link: PeerLink, store: str, held: _Held) -> None:
+    def _request_full_copy(self, link: PeerLink, store: str, peer_filter: _PeerFilter) -> None:
         now = self._seconds()
-        if link.usable and now - held.wished >= FILTER_WHOLE_SECONDS:
-            held.wished = now
+        if link.usable and now - peer_filter.wished >= FILTER_WHOLE_SECONDS:
+            peer_filter.wished = now
             link.send(FilterUpdate(0, AGAIN, store, b""))

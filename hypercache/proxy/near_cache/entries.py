@@ -1,9 +1,9 @@
-"""What a near cache may keep of one store: values that came from primaries, kept true by what these push (consistency.md, rule 18).
+"""One store's near-cache entries, kept valid by invalidations from the primaries (consistency.md, rule 18).
 
-A node numbers the changes that it tells one near cache of, by slot, from 0 on, and never begins anew while the link lives. Each
-value that it gives comes with its slot's view and the number of the next change, its *sequence*: the value has in it all changes
-below that. So a value that comes late, behind a change that it lacks, is recognised and not kept; and a change whose number is
-beyond the next is behind one that was lost.
+A node numbers the invalidations for each near cache per slot, from 0, and never restarts while the link lives. Each value comes
+with its slot's view and the number of the next change, its *sequence*: the value includes all changes below that number. A value
+that arrives after an invalidation that it does not include is therefore detected and not cached, and a gap in the numbers reveals a
+lost invalidation.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Sequence
 
 _ENTRY_BYTES: Final = 400
-"""About what an entry takes beside its key and its value: itself, its place among the others and in its slot."""
+"""Approximate overhead of an entry: the object, its LRU link and its membership in the slot's key set."""
 
 
 class _Mark(msgspec.Struct):
-    """How far a node's changes of one slot were heard.
+    """Position in one node's invalidation stream for one slot.
 
     Attributes:
         view: the slot's view.
         following: the number of the next change.
-        keys: what is kept of the slot, as that node gave it.
+        keys: the slot's keys cached from that node.
     """
 
     view: int
@@ -35,11 +35,11 @@ class _Mark(msgspec.Struct):
 
 
 class _Source(msgspec.Struct):
-    """What was heard of one node.
+    """Invalidation state of one node.
 
     Attributes:
         floor: the number of the next change in slots without a mark.
-        marks: by slot.
+        marks: the position in each slot.
     """
 
     floor: int
@@ -47,14 +47,14 @@ class _Source(msgspec.Struct):
 
 
 class _Entry(msgspec.Struct, gc=False):
-    """A value.
+    """A cached value.
 
     Attributes:
-        value: None for a key that is not there.
-        source: who gave it.
-        slot: its key's.
-        sequence: it has all changes of the slot below this.
-        until: it is not served any more from then on.
+        value: None for a missing key.
+        source: the link on which it arrived.
+        slot: the key's slot.
+        sequence: the value includes all changes of the slot below this number.
+        until: expiry time.
     """
 
     value: bytes | None
@@ -65,11 +65,11 @@ class _Entry(msgspec.Struct, gc=False):
 
 
 class NearEntries:
-    """The values of one store.
+    """The cached values of one store, in LRU order.
 
     Attributes:
-        used_bytes: about what they take of memory.
-        flushed: how many were dropped with their slot, their node or their store.
+        used_bytes: approximate memory use.
+        flushed: number of entries dropped in bulk, with their slot, node or store.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class NearEntries:
         return len(self._entries)
 
     def get(self, key: bytes, now: float) -> tuple[bytes | None] | None:
-        """Return the value of a key, None in it for a key that is not there; None by itself where nothing is known."""
+        """Return a 1-tuple with the value, which is None for a key known to be missing. Return None on a cache miss."""
         entry = self._entries.get(key)
         if entry is None:
             return None
@@ -93,7 +93,7 @@ class NearEntries:
         return (entry.value,)
 
     def get_all(self, keys: Iterable[bytes], now: float, missing: bytes) -> list[bytes] | None:
-        """Return the values of keys, ``missing`` for one that is not there; None where of one nothing is known."""
+        """Return the values of all keys, with ``missing`` for keys known to be missing. Return None on any cache miss."""
         entries, touch = self._entries, self._entries.move_to_end
         values = []
         for key in keys:
@@ -105,31 +105,31 @@ class NearEntries:
         return values
 
     def fill(self, source: Hashable, slot: int, view: int, sequence: int, key: bytes, value: bytes | None, until: float) -> bool:
-        """Keep a value, unless it is older than what is known.
+        """Cache a value, unless it is older than an invalidation already received.
 
         Args:
-            source: who gave it: one link to one node.
-            slot: the key's.
+            source: the link on which the value arrived.
+            slot: the key's slot.
             view: the slot's view.
-            sequence: the number of the slot's next change as the value was read.
+            sequence: the number of the slot's next change when the value was read.
             key: the key.
-            value: its value; None for a key that is not there.
-            until: when it is no longer served, by the clock of `get`.
+            value: the value; None for a missing key.
+            until: expiry time, on the clock passed to `get`.
 
         Returns:
-            Whether it is kept.
+            Whether the value was cached.
         """
-        kept = self._source(source)
-        mark = kept.marks.get(slot)
-        if sequence < (kept.floor if mark is None else mark.following) or (mark is not None and view < mark.view):
+        state = self._source(source)
+        mark = state.marks.get(slot)
+        if sequence < (state.floor if mark is None else mark.following) or (mark is not None and view < mark.view):
             return False
-        for other, theirs in self._sources.items():
-            # Of two primaries of a slot the later is right.
-            old = theirs.marks.get(slot) if other != source else None
+        for other, other_state in self._sources.items():
+            # If two nodes have served this slot as primary, the later one wins.
+            old = other_state.marks.get(slot) if other != source else None
             if old is not None and old.keys:
                 self._flush(old)
         if mark is None:
-            mark = kept.marks[slot] = _Mark(view, kept.floor, set())
+            mark = state.marks[slot] = _Mark(view, state.floor, set())
         elif view > mark.view:
             self._flush(mark)
             mark.view = view
@@ -140,19 +140,19 @@ class NearEntries:
         return True
 
     def invalidate(self, source: Hashable, slot: int, view: int, first: int, keys: Sequence[bytes]) -> None:
-        """Take what a node says of changes in a slot.
+        """Apply a node's invalidations for one slot.
 
         Args:
-            source: who says it.
+            source: the link on which they arrived.
             slot: the slot.
-            view: its view.
-            first: the number of the first of the changes.
-            keys: what was changed, in the order of the numbers.
+            view: the slot's view.
+            first: the number of the first change.
+            keys: the changed keys, in order.
         """
-        kept = self._source(source)
-        mark = kept.marks.get(slot)
+        state = self._source(source)
+        mark = state.marks.get(slot)
         if mark is None:
-            mark = kept.marks[slot] = _Mark(view, kept.floor, set())
+            mark = state.marks[slot] = _Mark(view, state.floor, set())
         if first > mark.following or view > mark.view:
             self._flush(mark)
             mark.view = max(mark.view, view)
@@ -163,17 +163,17 @@ class NearEntries:
         mark.following = max(mark.following, first + len(keys))
 
     def flush(self, source: Hashable, floor: int) -> None:
-        """Take a node's word that all of the store has changed, or that it does not know what.
+        """Apply a node's invalidation of the whole store.
 
         ``floor`` is the number of the next change in every slot.
         """
         self.clear()
-        kept = self._source(source)
-        kept.floor = max(floor, kept.floor)
-        kept.marks.clear()
+        state = self._source(source)
+        state.floor = max(floor, state.floor)
+        state.marks.clear()
 
     def lose(self, source: Hashable) -> None:
-        """Forget what a node gave: it tells no changes any more."""
+        """Drop a node's values, because its invalidations have stopped."""
         lost = self._sources.get(source)
         if lost is not None:
             for mark in lost.marks.values():
@@ -181,28 +181,28 @@ class NearEntries:
             del self._sources[source]
 
     def forget(self, key: bytes) -> None:
-        """Forget a key."""
+        """Drop a key."""
         entry = self._entries.pop(key, None)
         if entry is not None:
             self.used_bytes -= _cost(key, entry.value)
             self._sources[entry.source].marks[entry.slot].keys.discard(key)
 
     def forget_slot(self, slot: int) -> None:
-        """Forget a slot, whose primary is another one now."""
+        """Drop the keys of a slot whose primary has changed."""
         for source in self._sources.values():
             mark = source.marks.get(slot)
             if mark is not None:
                 self._flush(mark)
 
     def forget_oldest(self) -> bool:
-        """Forget the key that was not asked for for longest; False where there is none."""
+        """Evict the least recently used key. Return False if the cache is empty."""
         if not self._entries:
             return False
         self.forget(next(iter(self._entries)))
         return True
 
     def clear(self) -> None:
-        """Forget everything, but how far the changes were heard."""
+        """Drop all entries, but keep the positions in the invalidation streams."""
         self.flushed += len(self._entries)
         self._entries.clear()
         self.used_bytes = 0
@@ -211,10 +211,10 @@ class NearEntries:
                 mark.keys.clear()
 
     def _source(self, source: Hashable) -> _Source:
-        kept = self._sources.get(source)
-        if kept is None:
-            kept = self._sources[source] = _Source(0, {})
-        return kept
+        state = self._sources.get(source)
+        if state is None:
+            state = self._sources[source] = _Source(0, {})
+        return state
 
     def _flush(self, mark: _Mark) -> None:
         self.flushed += len(mark.keys)

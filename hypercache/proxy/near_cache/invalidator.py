@@ -1,8 +1,8 @@
-"""Tells near caches what has changed of what they keep (consistency.md, rule 18), and nodes what their clients have read here.
+"""Sends invalidations to near caches (consistency.md, rule 18) and to nodes whose tracking clients read keys here.
 
-A proxy asks for a value by HYPERCACHE.NEAR GET, and is told once of the next change of that key: by Invalidate, at the end of the
-turn of the reactor in which it happened. So what is pushed is bounded by what was asked for, however much is written. A node tells
-of changes made here and of those that came from other nodes: one that is primary no longer may still hear of them first.
+A proxy reads a value with HYPERCACHE.NEAR GET and gets one Invalidate for the key's next change, at the end of that reactor
+iteration. The number of invalidations is thus limited by the number of reads, whatever the write rate. Replicated changes trigger
+invalidations too, because a former primary may receive them before the proxy learns of the new one.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 WHOLE_STORE: Final = 0xFFFF
-"""The slot of an Invalidate that is for all of a store."""
+"""The slot number in an Invalidate for a whole store."""
 
 NOT_TO_KEEP: Final = (0, -1)
 
 
-class _Told(msgspec.Struct):
-    """What one near cache has of one store."""
+class _Tracked(msgspec.Struct):
+    """Tracking state of one near cache for one store."""
 
-    keys: OrderedDict[bytes, None]  # the keys whose next change it is told of, those first that it asked for first
+    keys: OrderedDict[bytes, None]  # tracked keys, oldest first
     base: int  # the number of the next change in slots that are not in ``numbers``
     numbers: dict[int, int]  # by slot, the number of the next change
-    pending: dict[int, list[bytes]]  # by slot, the changes that it was not told of yet
-    waiting: int = 0  # how many these are
-    whole: bool = False  # it is to be told that all of the store has changed
+    pending: dict[int, list[bytes]]  # by slot, the invalidations not yet sent
+    waiting: int = 0  # total number of keys in ``pending``
+    whole: bool = False  # whether a whole-store invalidation is pending
 
 
 class NearPusher(Sink):
-    """The near caches that keep something of this node's stores; a sink of `Changes`, which it joins with the first of them.
+    """Tracks the keys that near caches hold and invalidates them. Joins `Changes` as a sink on first use.
 
-    What is recorded for each is bounded. Beyond `NEAR_TRACKED_MAX_COUNT` keys of a store the oldest is invalidated, and beyond
-    `NEAR_PENDING_MAX_COUNT` changes that a proxy has not read the whole store is.
+    The state per near cache is limited. Above `NEAR_TRACKED_MAX_COUNT` keys of a store, the oldest is invalidated. Above
+    `NEAR_PENDING_MAX_COUNT` unsent invalidations, the whole store is.
     """
 
     def __init__(
@@ -60,220 +60,220 @@ class NearPusher(Sink):
     ) -> None:
         self._changes = changes
         self._clock = clock
-        self._view_of = view_of  # returns the number of a slot's view
-        self._tracked_max = tracked_max  # how many keys of a store are remembered for each
-        self._told: dict[PeerLink, dict[str, _Told]] = {}
+        self._view_of = view_of  # returns a slot's view number
+        self._tracked_max = tracked_max  # maximum tracked keys per store and near cache
+        self._subscribers: dict[PeerLink, dict[str, _Tracked]] = {}
         self._listening = self._tracking = False
-        self._soon: Any = None
-        # `pushed`: how many changes were told.
-        # `overflowed`: how often a whole store was, since too many of its changes waited.
+        self._push_timer: Any = None
+        # `pushed`: key invalidations sent.
+        # `overflowed`: whole-store invalidations caused by too many pending ones.
         self.pushed = self.overflowed = 0
 
-    def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
-        """Note that a proxy gets a key's value. Returns the slot's view and the number of its next change, -1 if none is told."""
-        if store.level != ASYNC or store.log is not None or not asker.usable:
+    def reads(self, peer: Any, store: Any, key: bytes) -> tuple[int, int]:
+        """Track a key that a proxy reads. Return the slot's view and next change number, which is -1 if it is untracked."""
+        if store.level != ASYNC or store.log is not None or not peer.usable:
             return NOT_TO_KEEP
         if not self._listening:
             self._listening = True
             self._changes.add(self)
-        return self._remember(asker, store, key)
+        return self._track_key(peer, store, key)
 
-    def reader(self, asker: Any, *, tells_own: bool) -> LinkReads:
-        """Return what notes the reads of another node's clients that track them."""
-        return LinkReads(self, asker, tells_own=tells_own)
+    def reader(self, peer: Any, *, tells_own: bool) -> LinkReads:
+        """Return a tracker for the reads of another node's tracking clients."""
+        return LinkReads(self, peer, tells_own=tells_own)
 
-    def run_untold(self, asker: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
-        """Run a command of another node's client, and tell that node nothing of what it changes under keys."""
-        # What others did before is told.
+    def run_untold(self, peer: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
+        """Run a forwarded command without sending its node invalidations for ``keys``."""
+        # Earlier changes by other clients must still be reported.
         self._changes.drain()
         reply = run()
-        self._changes.told_by = asker, keys
+        self._changes.told_by = peer, keys
         self._changes.drain()
         self._changes.told_by = None, frozenset()
         return reply
 
-    def track(self, asker: Any, store: Any, keys: Iterable[bytes]) -> None:
-        """Take note that another node's clients are given what is under keys, of a store of any level."""
-        if not asker.usable:
+    def track(self, peer: Any, store: Any, keys: Iterable[bytes]) -> None:
+        """Track keys that another node's clients read, in a store of any consistency level."""
+        if not peer.usable:
             return
         if not self._tracking:
-            # Whoever keeps values near knows when they expire; clients do not.
+            # Near caches know each value's TTL, but tracking clients need invalidations on expiry.
             self._listening = self._tracking = True
             self._changes.add(self, lapsed=True)
         if store.lapsed is None or store.lapsed or store.dirty or store.received:
             self._changes.drain()
         for key in keys:
-            self._remember(asker, store, key)
+            self._track_key(peer, store, key)
 
-    def _remember(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
-        tellings = self._told.get(asker)
-        if tellings is None:
-            self._forget_gone()
-            tellings = self._told[asker] = {}
-        told = tellings.get(store.name)
-        if told is None:
-            told = tellings[store.name] = _Told(OrderedDict(), 0, {}, {})
+    def _track_key(self, peer: Any, store: Any, key: bytes) -> tuple[int, int]:
+        by_store = self._subscribers.get(peer)
+        if by_store is None:
+            self._drop_closed_links()
+            by_store = self._subscribers[peer] = {}
+        state = by_store.get(store.name)
+        if state is None:
+            state = by_store[store.name] = _Tracked(OrderedDict(), 0, {}, {})
         slot = slot_of(key)
-        keys = told.keys
+        keys = state.keys
         if key not in keys:
             if len(keys) >= self._tracked_max:
-                self._note_one(told, next(iter(keys)))
+                self._invalidate_key(state, next(iter(keys)))
                 self._push_soon()
             keys[key] = None
-        return self._view_of(slot), told.numbers.get(slot, told.base)
+        return self._view_of(slot), state.numbers.get(slot, state.base)
 
-    # As a sink
+    # Sink
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Note what was changed here."""
-        self._note(store.name, whole)
+        """Invalidate locally changed keys."""
+        self._invalidate(store.name, whole)
         if deadlines:
-            self._note(store.name, deadlines)
+            self._invalidate(store.name, deadlines)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Note what other nodes changed."""
-        self._note(store.name, keys)
+        """Invalidate keys replicated from other nodes."""
+        self._invalidate(store.name, keys)
 
     def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
-        """Note what has expired, or was changed by a log."""
-        self._note(store.name, keys)
+        """Invalidate keys that expired or were changed by a Raft log."""
+        self._invalidate(store.name, keys)
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Note that a store was emptied."""
-        for tellings in self._told.values():
-            told = tellings.get(store.name)
-            if told is not None:
-                self._note_whole(told)
+        """Invalidate a flushed store."""
+        for by_store in self._subscribers.values():
+            state = by_store.get(store.name)
+            if state is not None:
+                self._invalidate_store(state)
 
     def turned(self) -> None:
-        """Tell what was noted."""
+        """Send the pending invalidations."""
         self.push()
 
     # The ring
 
     def ring_changed(self, before: View, after: View) -> None:
-        """Have everything forgotten that came from here where slots have other primaries now."""
+        """Invalidate everything if any slot's primary has changed."""
         if before.primaries == after.primaries:
             return
-        for tellings in self._told.values():
-            for told in tellings.values():
-                self._note_whole(told)
-        if self._told:
+        for by_store in self._subscribers.values():
+            for state in by_store.values():
+                self._invalidate_store(state)
+        if self._subscribers:
             self._push_soon()
 
     def stop(self) -> None:
-        """Tell nothing more."""
-        self._told.clear()
-        if self._soon is not None and self._soon.active():
-            self._soon.cancel()
+        """Stop sending."""
+        self._subscribers.clear()
+        if self._push_timer is not None and self._push_timer.active():
+            self._push_timer.cancel()
 
     def figures(self) -> dict[str, int]:
-        """Return what operators see."""
+        """Return the counters for INFO and metrics."""
         return {
-            "near_caches": len(self._told),
-            "near_tracked_keys": sum(len(told.keys) for tellings in self._told.values() for told in tellings.values()),
+            "near_caches": len(self._subscribers),
+            "near_tracked_keys": sum(len(state.keys) for by_store in self._subscribers.values() for state in by_store.values()),
             "near_pushed": self.pushed,
             "near_overflowed": self.overflowed,
         }
 
-    # Inside
+    # Internals
 
-    def _note(self, store: str, keys: Iterable[bytes]) -> None:
-        teller, own = self._changes.told_by
-        for link, tellings in self._told.items():
-            told = tellings.get(store)
-            if told is None or not told.keys:
+    def _invalidate(self, store: str, keys: Iterable[bytes]) -> None:
+        origin, own = self._changes.told_by
+        for link, by_store in self._subscribers.items():
+            state = by_store.get(store)
+            if state is None or not state.keys:
                 continue
-            tracked = told.keys
+            tracked = state.keys
             for key in keys:
                 if key in tracked:
-                    if link is teller and key in own:
+                    if link is origin and key in own:
                         del tracked[key]
                     else:
-                        self._note_one(told, key)
+                        self._invalidate_key(state, key)
 
-    def _note_one(self, told: _Told, key: bytes) -> None:
-        del told.keys[key]
+    def _invalidate_key(self, state: _Tracked, key: bytes) -> None:
+        del state.keys[key]
         slot = slot_of(key)
-        told.numbers[slot] = told.numbers.get(slot, told.base) + 1
-        if told.waiting >= NEAR_PENDING_MAX_COUNT:
+        state.numbers[slot] = state.numbers.get(slot, state.base) + 1
+        if state.waiting >= NEAR_PENDING_MAX_COUNT:
             self.overflowed += 1
-            self._note_whole(told)
+            self._invalidate_store(state)
             return
-        told.pending.setdefault(slot, []).append(key)
-        told.waiting += 1
+        state.pending.setdefault(slot, []).append(key)
+        state.waiting += 1
 
-    def _note_whole(self, told: _Told) -> None:
-        """Begin anew: every number from here on is above all before."""
-        told.base = 1 + max(told.numbers.values(), default=told.base)
-        told.numbers.clear()
-        told.keys.clear()
-        told.pending.clear()
-        told.waiting = 0
-        told.whole = True
+    def _invalidate_store(self, state: _Tracked) -> None:
+        """Queue a whole-store invalidation. All later change numbers are above the earlier ones."""
+        state.base = 1 + max(state.numbers.values(), default=state.base)
+        state.numbers.clear()
+        state.keys.clear()
+        state.pending.clear()
+        state.waiting = 0
+        state.whole = True
 
-    def _forget_gone(self) -> None:
-        """Forget proxies whose link is no more, or is about to end: they forget what came over it, too."""
-        for link in [link for link in self._told if not link.usable]:
-            del self._told[link]
+    def _drop_closed_links(self) -> None:
+        """Drop the state of closed or closing links. Their proxies drop the cached values too."""
+        for link in [link for link in self._subscribers if not link.usable]:
+            del self._subscribers[link]
 
     def push(self) -> None:
-        """Tell each proxy that takes it what was noted for it."""
-        self._forget_gone()
-        for link, tellings in self._told.items():
-            for store, told in tellings.items():
-                if not (told.waiting or told.whole):
+        """Send the pending invalidations on each writable link."""
+        self._drop_closed_links()
+        for link, by_store in self._subscribers.items():
+            for store, state in by_store.items():
+                if not (state.waiting or state.whole):
                     continue
                 if not link.writable:
                     self._push_soon(NEAR_PUSH_RETRY_SECONDS)
                     break
-                self._tell(link, store, told)
+                self._tell(link, store, state)
 
-    def _tell(self, link: PeerLink, store: str, told: _Told) -> None:
-        if told.whole:
-            told.whole = False
-            link.send(Invalidate(WHOLE_STORE, 0, told.base, store, ()))
-        for slot, keys in told.pending.items():
-            first = told.numbers[slot] - len(keys)
+    def _tell(self, link: PeerLink, store: str, state: _Tracked) -> None:
+        if state.whole:
+            state.whole = False
+            link.send(Invalidate(WHOLE_STORE, 0, state.base, store, ()))
+        for slot, keys in state.pending.items():
+            first = state.numbers[slot] - len(keys)
             link.send(Invalidate(slot, self._view_of(slot), first, store, tuple([InvalidKey(key) for key in keys])))
-        self.pushed += told.waiting
-        told.pending = {}
-        told.waiting = 0
+        self.pushed += state.waiting
+        state.pending = {}
+        state.waiting = 0
 
     def _push_soon(self, seconds: float = 0.0) -> None:
-        if self._soon is None or not self._soon.active():
-            self._soon = self._clock.callLater(seconds, self.push)
+        if self._push_timer is None or not self._push_timer.active():
+            self._push_timer = self._clock.callLater(seconds, self.push)
 
 
 class LinkReads:
-    """Notes what tracking clients of another node read here; commands take it for a `hypercache.resp.pubsub.tracking.Tracking`."""
+    """Stand-in for `hypercache.resp.pubsub.tracking.Tracking` that tracks the reads of another node's clients."""
 
-    __slots__ = ("_asker", "_pusher", "_tells_own", "waits")
+    __slots__ = ("_peer", "_pusher", "_tells_own", "waits")
 
     is_plain = caching = False
 
-    def __init__(self, pusher: NearPusher, asker: Any, *, tells_own: bool) -> None:
+    def __init__(self, pusher: NearPusher, peer: Any, *, tells_own: bool) -> None:
         self._pusher = pusher
-        self._asker = asker
+        self._peer = peer
         self._tells_own = tells_own
         self.waits = False
 
     def follow(self, session: Session, entry: Command, request: list[bytes], run: Run) -> bytes | None:
-        """Run a command, and note what it reads."""
+        """Run a command and track the keys that it reads."""
         if self._tells_own and "readonly" not in entry.flags:
-            keys = frozenset([request[at] for at in key_places(entry, request)])
-            return self._pusher.run_untold(self._asker, partial(run, session, entry, request), keys)
+            keys = frozenset([request[index] for index in key_places(entry, request)])
+            return self._pusher.run_untold(self._peer, partial(run, session, entry, request), keys)
         reply = run(session, entry, request)
         if "readonly" in entry.flags and not entry.runs_script:
-            self.reads(session.store, [request[at] for at in key_places(entry, request)])
+            self.reads(session.store, [request[index] for index in key_places(entry, request)])
         return reply
 
     def reads(self, store: Any, keys: Iterable[bytes]) -> None:
-        """Take note that clients were given what is under keys."""
-        self._pusher.track(self._asker, store, keys)
+        """Track keys that were read."""
+        self._pusher.track(self._peer, store, keys)
 
     def settled(self) -> None:
-        """Nothing is to be told with replies."""
+        """Do nothing: invalidations are not sent along with replies."""
 
     def ran(self) -> None:
-        """Nothing is said of single commands."""
+        """Do nothing: there is no per-command state."""

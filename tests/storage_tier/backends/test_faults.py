@@ -135,7 +135,7 @@ async def test_lmdb_grows_when_its_map_is_full_and_takes_nothing_beyond_its_boun
     backend = ThreadedBackend(LMDBEngine(tmp_path, map_bytes=1 << 16, map_max_bytes=1 << 21), reactor)
     await backend.open()
     kept = 0
-    with pytest.raises(BackendUnavailableError, match="bound"):
+    with pytest.raises(BackendUnavailableError, match="limit"):
         for kept in range(0, 10_000, 100):
             await backend.write([StoredRecord("s", b"%d" % number, VALUE, 0, 1) for number in range(kept, kept + 100)])
     assert kept > 600
