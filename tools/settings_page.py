@@ -10,7 +10,7 @@ from typing import Final, get_type_hints
 import msgspec
 
 from hypercache.config import Settings
-from hypercache.config.bounds import CHOICES, HIGHEST, LOWEST, SHARES, SIZES
+from hypercache.config.sections import setting_specs
 from hypercache.roles.settings.reload import LIMITS, PARAMETERS
 
 ROOT: Final = Path(__file__).parents[1]
@@ -52,7 +52,7 @@ def comments() -> dict[str, str]:
 
 def default(name: str, value: object) -> str:
     """Format a default value, with a unit for sizes."""
-    if name in SIZES and value:
+    if setting_specs()[name].unit == "bytes" and value:
         assert isinstance(value, int)
         for unit, ending in _UNITS:
             if value % unit == 0:
@@ -62,15 +62,15 @@ def default(name: str, value: object) -> str:
 
 def bounds(name: str, kind: object) -> str:
     """Describe the allowed values of a setting."""
-    if name in CHOICES:
-        return ", ".join(CHOICES[name])
+    spec = setting_specs()[name]
+    if spec.choices:
+        return ", ".join(spec.choices)
     if kind not in (int, float):
         return "true, false" if kind is bool else "list" if kind is not str else "text"
-    what = "bytes" if name in SIZES else "number" if kind is int or name in SHARES else "seconds"
-    least, most = LOWEST.get(name), HIGHEST.get(name)
-    if most is not None and most < 1 << 20:
-        return f"{what}, {least or 0:g} to {most:g}"
-    return what if least is None else f"{what}, at least {least:g}"
+    what = spec.unit or "number"
+    if spec.max is not None and spec.max < 1 << 20:
+        return f"{what}, {spec.min:g} to {spec.max:g}"
+    return f"{what}, at least {spec.min:g}" if spec.min else what
 
 
 def reload_note(name: str) -> str:

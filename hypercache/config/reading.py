@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from hypercache.config.bounds import SECRETS
 from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
-from hypercache.config.sections import Settings, setting_names
+from hypercache.config.sections import Settings, secret_names, setting_names
 from hypercache.config.toml import statements
 from hypercache.config.values import refuse, typed
 from hypercache.errors import ConfigurationError
@@ -184,7 +183,7 @@ class _Draft:
                 self._faults.append(f"{override!r} is no override; write section.key=value")
 
     def settled(self) -> Reading:
-        for name in SECRETS:
+        for name in secret_names():
             self._read_secret(name)
         sections: dict[str, dict[str, Any]] = {}
         for name, written in self._written.items():

@@ -1,14 +1,15 @@
-"""The sections and settings there are, with their defaults: frozen structs."""
+"""All settings, by section. Each field declares its type, rules and default."""
 
 from __future__ import annotations
 
 from functools import cache
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 import msgspec
 
 from hypercache import limits
+from hypercache.config.bounds import Spec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -21,39 +22,39 @@ class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class NodeSettings(_Section, frozen=True):
     """``[node]``."""
 
-    name: str = ""
-    id: int = 0
-    data_dir: str = "./hypercache-data"
-    advertise: str = ""
+    name: Annotated[str, Spec(advertised=True)] = ""
+    id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
+    data_dir: Annotated[str, Spec(path=True)] = "./hypercache-data"
+    advertise: Annotated[str, Spec(advertised=True)] = ""
 
 
 class RespSettings(_Section, frozen=True):
     """``[resp]``: the door for Redis clients."""
 
     listen: str = "6379"
-    advertise: str = ""
-    password: str = ""
-    password_file: str = ""
-    certificate_user: str = "none"
-    users_file: str = ""
-    debug_command: str = "no"
-    databases: int = limits.DATABASES_COUNT
+    advertise: Annotated[str, Spec(advertised=True)] = ""
+    password: Annotated[str, Spec(secret=True)] = ""
+    password_file: Annotated[str, Spec(path=True)] = ""
+    certificate_user: Annotated[str, Spec(choices=("none", "common-name", "alternative-name"))] = "none"
+    users_file: Annotated[str, Spec(path=True)] = ""
+    debug_command: Annotated[str, Spec(choices=("no", "local", "yes"))] = "no"
+    databases: Annotated[int, Spec(min=1)] = limits.DATABASES_COUNT
     stores: tuple[str, ...] = ()
-    max_clients: int = limits.CLIENTS_MAX_COUNT
-    idle_timeout: float = 0.0
-    value_max: int = limits.VALUE_MAX_BYTES
-    query_buffer: int = limits.QUERY_BUFFER_MAX_BYTES
-    output_pause: int = limits.OUTPUT_BUFFER_PAUSE_BYTES
-    output_max: int = limits.OUTPUT_BUFFER_MAX_BYTES
-    output_stall: float = limits.OUTPUT_STALL_SECONDS
-    tcp_keepalive: int = limits.TCP_KEEPALIVE_SECONDS
+    max_clients: Annotated[int, Spec(min=1)] = limits.CLIENTS_MAX_COUNT
+    idle_timeout: Annotated[float, Spec(unit="seconds")] = 0.0
+    value_max: Annotated[int, Spec(unit="bytes", min=1024)] = limits.VALUE_MAX_BYTES
+    query_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = limits.QUERY_BUFFER_MAX_BYTES
+    output_pause: Annotated[int, Spec(unit="bytes", min=1024)] = limits.OUTPUT_BUFFER_PAUSE_BYTES
+    output_max: Annotated[int, Spec(unit="bytes", min=1024)] = limits.OUTPUT_BUFFER_MAX_BYTES
+    output_stall: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.OUTPUT_STALL_SECONDS
+    tcp_keepalive: Annotated[int, Spec(max=(1 << 31) - 1)] = limits.TCP_KEEPALIVE_SECONDS
 
 
 class RespClusterSettings(_Section, frozen=True):
     """``[resp_cluster]``: the door for clients of Redis Cluster; what bounds and secures the other one holds here, too."""
 
     listen: str = ""
-    advertise: str = ""
+    advertise: Annotated[str, Spec(advertised=True)] = ""
 
 
 class ClusterSettings(_Section, frozen=True):
@@ -61,33 +62,34 @@ class ClusterSettings(_Section, frozen=True):
 
     listen: str = "7379"
     join: tuple[str, ...] = ()
-    id: int = 0
-    heartbeat: float = limits.HEARTBEAT_INTERVAL_SECONDS
-    silence: float = limits.LINK_SILENCE_SECONDS
-    connect_timeout: float = limits.CONNECT_TIMEOUT_SECONDS
-    hello_timeout: float = limits.HELLO_TIMEOUT_SECONDS
-    auth_timeout: float = limits.AUTH_TIMEOUT_SECONDS
-    idle_timeout: float = limits.LINK_IDLE_SECONDS
-    request_timeout: float = limits.REQUEST_TIMEOUT_SECONDS
-    request_attempts: int = limits.REQUEST_ATTEMPTS_COUNT
-    handshakes_max: int = limits.HANDSHAKES_MAX_COUNT
-    reconnect_first: float = limits.RECONNECT_FIRST_SECONDS
-    reconnect_max: float = limits.RECONNECT_MAX_SECONDS
-    max_nodes: int = limits.MAX_NODES_COUNT
-    max_frame: int = limits.MAX_FRAME_BYTES
-    receive_budget: int = limits.RECEIVE_BUDGET_BYTES
-    frame_timeout: float = limits.FRAME_TIMEOUT_SECONDS
-    resync_bytes_max: int = limits.RESYNC_MAX_BYTES
+    id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
+    heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.HEARTBEAT_INTERVAL_SECONDS
+    silence: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LINK_SILENCE_SECONDS
+    connect_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.CONNECT_TIMEOUT_SECONDS
+    hello_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.HELLO_TIMEOUT_SECONDS
+    auth_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.AUTH_TIMEOUT_SECONDS
+    idle_timeout: Annotated[float, Spec(unit="seconds", min=1)] = limits.LINK_IDLE_SECONDS
+    request_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.REQUEST_TIMEOUT_SECONDS
+    request_attempts: Annotated[int, Spec(min=1)] = limits.REQUEST_ATTEMPTS_COUNT
+    handshakes_max: Annotated[int, Spec(min=1)] = limits.HANDSHAKES_MAX_COUNT
+    reconnect_first: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.RECONNECT_FIRST_SECONDS
+    reconnect_max: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.RECONNECT_MAX_SECONDS
+    max_nodes: Annotated[int, Spec(min=1)] = limits.MAX_NODES_COUNT
+    # Hello carries it in 32 bits.
+    max_frame: Annotated[int, Spec(unit="bytes", min=1024, max=(1 << 32) - 1)] = limits.MAX_FRAME_BYTES
+    receive_budget: Annotated[int, Spec(unit="bytes", min=1024)] = limits.RECEIVE_BUDGET_BYTES
+    frame_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FRAME_TIMEOUT_SECONDS
+    resync_bytes_max: Annotated[int, Spec(unit="bytes")] = limits.RESYNC_MAX_BYTES
     errors_max: int = limits.ERRORS_MAX_COUNT
-    batch_frames: int = limits.BATCH_MAX_COUNT
-    batch_bytes: int = limits.BATCH_MAX_BYTES
-    batch_delay: float = 0.0
-    streams_max: int = limits.STREAMS_MAX_COUNT
-    vnodes: int = limits.VNODES_COUNT
-    routing: str = "forward"
-    on_partition: str = "serve"
+    batch_frames: Annotated[int, Spec(min=1)] = limits.BATCH_MAX_COUNT
+    batch_bytes: Annotated[int, Spec(unit="bytes", min=1)] = limits.BATCH_MAX_BYTES
+    batch_delay: Annotated[float, Spec(unit="seconds")] = 0.0
+    streams_max: Annotated[int, Spec(min=1)] = limits.STREAMS_MAX_COUNT
+    vnodes: Annotated[int, Spec(min=1, max=limits.VNODES_MAX_COUNT)] = limits.VNODES_COUNT
+    routing: Annotated[str, Spec(choices=("forward", "redirect"))] = "forward"
+    on_partition: Annotated[str, Spec(choices=("serve", "refuse"))] = "serve"
     relay: bool = True
-    forward_timeout: float = limits.FORWARD_TIMEOUT_SECONDS
+    forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
 
 
 class AdminSettings(_Section, frozen=True):
@@ -99,49 +101,49 @@ class AdminSettings(_Section, frozen=True):
 class MemorySettings(_Section, frozen=True):
     """``[memory]``."""
 
-    maxmemory: int = 0
+    maxmemory: Annotated[int, Spec(unit="bytes")] = 0
     policy: str = "none"
-    samples: int = limits.EVICTION_SAMPLES_COUNT
-    expiry_budget: float = limits.EXPIRY_TICK_BUDGET_SECONDS
+    samples: Annotated[int, Spec(min=1, max=(1 << 31) - 1)] = limits.EVICTION_SAMPLES_COUNT
+    expiry_budget: Annotated[float, Spec(unit="seconds", min=0.0001)] = limits.EXPIRY_TICK_BUDGET_SECONDS
 
 
 class ReplicationSettings(_Section, frozen=True):
     """``[replication]``."""
 
-    replicas: int = limits.REPLICAS_COUNT
-    repair_interval: float = limits.REPAIR_INTERVAL_SECONDS
-    rebalance_rate: int = limits.REBALANCE_BYTES_PER_SECOND
-    lease: float = limits.LEASE_SECONDS
-    window: int = limits.REPLICATION_WINDOW_COUNT
-    window_bytes: int = limits.REPLICATION_WINDOW_BYTES
-    outbox: int = limits.REPLICATION_OUTBOX_MAX_COUNT
+    replicas: Annotated[int, Spec(min=1, max=limits.STORE_REPLICAS_MAX_COUNT)] = limits.REPLICAS_COUNT
+    repair_interval: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.REPAIR_INTERVAL_SECONDS
+    rebalance_rate: Annotated[int, Spec(unit="bytes")] = limits.REBALANCE_BYTES_PER_SECOND
+    lease: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LEASE_SECONDS
+    window: Annotated[int, Spec(min=1)] = limits.REPLICATION_WINDOW_COUNT
+    window_bytes: Annotated[int, Spec(unit="bytes", min=1024)] = limits.REPLICATION_WINDOW_BYTES
+    outbox: Annotated[int, Spec(min=1)] = limits.REPLICATION_OUTBOX_MAX_COUNT
     tombstones_max: int = limits.TOMBSTONES_MAX_COUNT
-    tombstone_ttl: float = limits.TOMBSTONE_TTL_SECONDS
-    clock_skew_max: float = limits.CLOCK_SKEW_MAX_SECONDS
+    tombstone_ttl: Annotated[float, Spec(unit="seconds")] = limits.TOMBSTONE_TTL_SECONDS
+    clock_skew_max: Annotated[float, Spec(unit="seconds", min=0.001)] = limits.CLOCK_SKEW_MAX_SECONDS
 
 
 class PersistenceSettings(_Section, frozen=True):
     """``[persistence]``: how a node keeps its own stores over a restart."""
 
-    mode: str = "none"
-    fsync: str = "everysec"
+    mode: Annotated[str, Spec(choices=("none", "snapshot", "log", "storage"))] = "none"
+    fsync: Annotated[str, Spec(choices=("always", "everysec", "no"))] = "everysec"
     snapshot_after: tuple[str, ...] = limits.PERSIST_SNAPSHOTS
-    rewrite_after: int = limits.PERSIST_REWRITE_BYTES
+    rewrite_after: Annotated[int, Spec(unit="bytes")] = limits.PERSIST_REWRITE_BYTES
     rewrite_growth: int = limits.PERSIST_REWRITE_PERCENT
-    segment: int = limits.PERSIST_SEGMENT_BYTES
+    segment: Annotated[int, Spec(unit="bytes", min=4096)] = limits.PERSIST_SEGMENT_BYTES
 
 
 class StorageSettings(_Section, frozen=True):
     """``[storage]``: the tier behind the nodes; what a storage node keeps in, and how nodes write to it."""
 
     backend: str = "lmdb"
-    url: str = ""
-    url_file: str = ""
-    path: str = ""
-    batch: int = limits.STORAGE_BATCH_COUNT
-    flush_interval: float = limits.STORAGE_FLUSH_SECONDS
-    queue: int = limits.STORAGE_QUEUE_MAX_COUNT
-    timeout: float = limits.STORAGE_TIMEOUT_SECONDS
+    url: Annotated[str, Spec(secret=True)] = ""
+    url_file: Annotated[str, Spec(path=True)] = ""
+    path: Annotated[str, Spec(path=True)] = ""
+    batch: Annotated[int, Spec(min=1)] = limits.STORAGE_BATCH_COUNT
+    flush_interval: Annotated[float, Spec(unit="seconds")] = limits.STORAGE_FLUSH_SECONDS
+    queue: Annotated[int, Spec(min=1)] = limits.STORAGE_QUEUE_MAX_COUNT
+    timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.STORAGE_TIMEOUT_SECONDS
 
 
 class LoadingSettings(_Section, frozen=True):
@@ -149,41 +151,41 @@ class LoadingSettings(_Section, frozen=True):
 
     loader: str = ""
     stores: tuple[str, ...] = ("default",)
-    ttl: float = limits.LOADING_TTL_SECONDS
-    negative_ttl: float = limits.LOADING_NEGATIVE_TTL_SECONDS
-    stale: float = 0.0
+    ttl: Annotated[float, Spec(unit="seconds")] = limits.LOADING_TTL_SECONDS
+    negative_ttl: Annotated[float, Spec(unit="seconds")] = limits.LOADING_NEGATIVE_TTL_SECONDS
+    stale: Annotated[float, Spec(unit="seconds")] = 0.0
     beta: float = 1.0
-    timeout: float = limits.LOADING_TIMEOUT_SECONDS
-    concurrency: int = limits.LOADING_CONCURRENCY_COUNT
+    timeout: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.LOADING_TIMEOUT_SECONDS
+    concurrency: Annotated[int, Spec(min=1)] = limits.LOADING_CONCURRENCY_COUNT
 
 
 class ProxySettings(_Section, frozen=True):
     """``[proxy]``: how a proxy reads, what it keeps near, and when it leaves a node alone."""
 
     coalesce: bool = True
-    near_cache: int = 0
-    near_cache_max_age: float = limits.NEAR_MAX_AGE_SECONDS
+    near_cache: Annotated[int, Spec(unit="bytes")] = 0
+    near_cache_max_age: Annotated[float, Spec(unit="seconds", min=0.001)] = limits.NEAR_MAX_AGE_SECONDS
     near_cache_stores: tuple[str, ...] = ()
-    read_from: str = "primary"
+    read_from: Annotated[str, Spec(choices=("primary", "replica", "nearest"))] = "primary"
     read_from_stores: tuple[str, ...] = ()
-    hedge_percentile: float = 0.0
+    hedge_percentile: Annotated[float, Spec(max=99.9)] = 0.0
     filters: bool = False
     breaker_failures: int = limits.BREAKER_FAILURES_COUNT
-    breaker_backoff: float = limits.BREAKER_BACKOFF_SECONDS
-    breaker_backoff_max: float = limits.BREAKER_BACKOFF_MAX_SECONDS
+    breaker_backoff: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.BREAKER_BACKOFF_SECONDS
+    breaker_backoff_max: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.BREAKER_BACKOFF_MAX_SECONDS
 
 
 class RaftSettings(_Section, frozen=True):
     """``[raft]``: the log that all members share."""
 
-    heartbeat: float = limits.RAFT_HEARTBEAT_SECONDS
-    election: float = limits.RAFT_ELECTION_SECONDS
+    heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.RAFT_HEARTBEAT_SECONDS
+    election: Annotated[float, Spec(unit="seconds", min=0.05)] = limits.RAFT_ELECTION_SECONDS
     lease: bool = False
-    segment: int = limits.RAFT_SEGMENT_BYTES
-    snapshot_after: int = limits.RAFT_SNAPSHOT_AFTER_BYTES
+    segment: Annotated[int, Spec(unit="bytes", min=4096)] = limits.RAFT_SEGMENT_BYTES
+    snapshot_after: Annotated[int, Spec(unit="bytes", min=4096)] = limits.RAFT_SNAPSHOT_AFTER_BYTES
     keep: int = limits.RAFT_KEEP_ENTRIES_COUNT
-    voters: int = limits.RAFT_VOTERS_MAX_COUNT
-    out_after: float = limits.RAFT_OUT_AFTER_SECONDS
+    voters: Annotated[int, Spec(min=1, max=limits.RAFT_VOTERS_MAX_COUNT)] = limits.RAFT_VOTERS_MAX_COUNT
+    out_after: Annotated[float, Spec(unit="seconds")] = limits.RAFT_OUT_AFTER_SECONDS
 
 
 class SecuritySettings(_Section, frozen=True):
@@ -191,45 +193,45 @@ class SecuritySettings(_Section, frozen=True):
 
     insecure: bool = False
     auth: str = "none"
-    key_file: str = ""
+    key_file: Annotated[str, Spec(path=True)] = ""
     signing: bool = True
-    signature: str = "aes-gmac"
-    clock_skew: float = limits.CREDENTIAL_SKEW_SECONDS
-    failure_delay: float = limits.AUTH_FAILURE_DELAY_SECONDS
+    signature: Annotated[str, Spec(choices=("aes-gmac", "hmac-sha256"))] = "aes-gmac"
+    clock_skew: Annotated[float, Spec(unit="seconds")] = limits.CREDENTIAL_SKEW_SECONDS
+    failure_delay: Annotated[float, Spec(unit="seconds")] = limits.AUTH_FAILURE_DELAY_SECONDS
 
 
 class TLSSettings(_Section, frozen=True):
     """``[cluster_tls]``, ``[resp_tls]``, ``[admin_tls]``: the certificates of one port; TLS is on where there is a certificate."""
 
-    certificate: str = ""
-    key: str = ""
-    ca: str = ""
-    clients: str = "none"
-    minimum: str = "1.2"
+    certificate: Annotated[str, Spec(path=True)] = ""
+    key: Annotated[str, Spec(path=True)] = ""
+    ca: Annotated[str, Spec(path=True)] = ""
+    clients: Annotated[str, Spec(choices=("none", "optional", "require"))] = "none"
+    minimum: Annotated[str, Spec(choices=("1.2", "1.3"))] = "1.2"
 
 
 class CompressionSettings(_Section, frozen=True):
     """``[compression]``: of frames between nodes."""
 
-    codec: str = "off"
-    threshold: int = limits.COMPRESSION_THRESHOLD_BYTES
-    ratio_max: int = limits.COMPRESSION_RATIO_MAX
+    codec: Annotated[str, Spec(choices=("off", "zstd", "lz4"))] = "off"
+    threshold: Annotated[int, Spec(unit="bytes")] = limits.COMPRESSION_THRESHOLD_BYTES
+    ratio_max: Annotated[int, Spec(min=2)] = limits.COMPRESSION_RATIO_MAX
 
 
 class RateSettings(_Section, frozen=True):
     """``[rate]``: the token bucket of each link; off where ``per_second`` is 0."""
 
     per_second: float = 0.0
-    burst: int = limits.RATE_BURST_COUNT
-    policy: str = "pause"
+    burst: Annotated[int, Spec(min=1)] = limits.RATE_BURST_COUNT
+    policy: Annotated[str, Spec(choices=("pause", "reject"))] = "pause"
     costs: tuple[str, ...] = ()
 
 
 class TracingSettings(_Section, frozen=True):
     """``[tracing]``."""
 
-    sample: float = 0.0
-    export: str = "off"
+    sample: Annotated[float, Spec(max=1)] = 0.0
+    export: Annotated[str, Spec(choices=("off", "otlp", "console"))] = "off"
     endpoint: str = ""
 
 
@@ -271,3 +273,20 @@ def setting_names() -> Mapping[str, Any]:
     return MappingProxyType(
         {f"{section}.{key}": kind for section, cls in get_type_hints(Settings).items() for key, kind in get_type_hints(cls).items()}
     )
+
+
+@cache
+def setting_specs() -> Mapping[str, Spec]:
+    """Return every ``section.key`` and its rules."""
+    return MappingProxyType(
+        {
+            f"{section}.{key}": getattr(hint, "__metadata__", (Spec(),))[0]
+            for section, cls in get_type_hints(Settings).items()
+            for key, hint in get_type_hints(cls, include_extras=True).items()
+        }
+    )
+
+
+def secret_names() -> list[str]:
+    """Return the settings whose values are never shown."""
+    return [name for name, spec in setting_specs().items() if spec.secret]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.config.bounds import SECRETS
+from hypercache.config.sections import secret_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -140,7 +140,7 @@ def _shown(line: str) -> str:
 
 
 def _is_secret(name: str) -> bool:
-    return _plain(name).rpartition(".")[2] in {secret.rpartition(".")[2] for secret in SECRETS}
+    return _plain(name).rpartition(".")[2] in {secret.rpartition(".")[2] for secret in secret_names()}
 
 
 def _nearest(line: str) -> str:

@@ -9,9 +9,10 @@ from decimal import Decimal
 from math import isfinite
 from typing import Any, Final, NoReturn, get_args
 
-from hypercache.config.bounds import CHOICES, HIGHEST, HIGHEST_WHOLE, LONGEST_SECONDS, LOWEST, PATHS, SECRETS, SHARES, SIZES, TOLD
+from hypercache.config.bounds import MAX_INTEGER, MAX_SECONDS
 from hypercache.config.choices import choose
 from hypercache.config.saved_text import at_home
+from hypercache.config.sections import secret_names, setting_specs
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES
 
@@ -27,6 +28,7 @@ _SECONDS: Final = {
     unit: Decimal(seconds)
     for unit, seconds in {"ms": "0.001", "s": "1", "sec": "1", "m": "60", "min": "60", "h": "3600", "d": "86400"}.items()
 }
+_UNITS: Final = {"bytes": _BYTES, "seconds": _SECONDS}
 _SHOWN_CHARACTERS: Final = 200
 
 
@@ -43,7 +45,8 @@ def typed(name: str, kind: Any, value: Any) -> Any:
     if kind is bool:
         return _truth(name, value)
     number = _number(name, kind, value)
-    lowest, highest = LOWEST.get(name, 0), HIGHEST.get(name, HIGHEST_WHOLE if kind is int else LONGEST_SECONDS)
+    spec = setting_specs()[name]
+    lowest, highest = spec.min, spec.max or (MAX_INTEGER if kind is int else MAX_SECONDS)
     if number < lowest:
         refuse(name, value, f"must be at least {lowest}")
     if number > highest:
@@ -53,21 +56,22 @@ def typed(name: str, kind: Any, value: Any) -> Any:
 
 def refuse(name: str, value: Any, reason: str) -> NoReturn:
     """Raise what is wrong with a setting; a secret is not shown."""
-    shown = "…" if name in SECRETS else repr(value)
+    shown = "…" if name in secret_names() else repr(value)
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}…"
     raise ConfigurationError(f"{name} = {shown}: {reason}")
 
 
 def _text(name: str, value: Any) -> str:
+    spec = setting_specs()[name]
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
-    if is_number and (name in CHOICES or name.endswith(".listen")):
+    if is_number and (spec.choices or name.endswith(".listen")):
         value = str(value)
     if not isinstance(value, str):
         refuse(name, value, "must be a text, in quotes")
-    if name in CHOICES:
-        return choose(name, value, {each: each for each in CHOICES[name]})
-    if name in PATHS:
+    if spec.choices:
+        return choose(name, value, {each: each for each in spec.choices})
+    if spec.path:
         if "\0" in value:
             refuse(name, value, "no path has a zero byte")
         return at_home(value)
@@ -75,7 +79,7 @@ def _text(name: str, value: Any) -> str:
         length = len(value.encode())
     except UnicodeEncodeError:
         refuse(name, value, "is not UTF-8")
-    if name in TOLD and length > MEMBER_TEXT_MAX_BYTES:
+    if spec.advertised and length > MEMBER_TEXT_MAX_BYTES:
         refuse(name, value, f"has {length} bytes in UTF-8, and may have {MEMBER_TEXT_MAX_BYTES}: other nodes are told it")
     return value
 
@@ -111,7 +115,7 @@ def _from_text(name: str, kind: Any, text: str) -> int | float | None:
     try:
         return kind(text)  # type: ignore[no-any-return]
     except ValueError:
-        units = _BYTES if name in SIZES else _SECONDS if kind is float and name not in SHARES else {}
+        units = _UNITS.get(setting_specs()[name].unit, {})
     quantity = _QUANTITY.fullmatch(text.lower())
     if quantity is None or quantity[2] not in units:
         return None
@@ -119,8 +123,9 @@ def _from_text(name: str, kind: Any, text: str) -> int | float | None:
 
 
 def _wanted(name: str, kind: Any) -> str:
-    if name in SIZES:
+    unit = setting_specs()[name].unit
+    if unit == "bytes":
         return "a number of bytes, or one with kb, mb or gb"
     if kind is int:
         return "a whole number"
-    return "a number" if name in SHARES else "a number of seconds, or one with ms, s, m, h or d"
+    return "a number of seconds, or one with ms, s, m, h or d" if unit else "a number"
