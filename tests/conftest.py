@@ -238,11 +238,17 @@ def seed(request: pytest.FixtureRequest) -> int:
 @pytest.fixture(scope="session")
 def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """Start a real redis-server; return its port."""
-    server = program("redis-server", "redis-server")
+    with redis_server(program("redis-server", "redis-server"), tmp_path_factory.mktemp("redis")) as port:
+        yield port
+
+
+@contextlib.contextmanager
+def redis_server(server: str, directory: Path) -> Iterator[int]:
+    """Run a Redis or Valkey server in an empty directory; yield its port."""
     port = free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]
     # It loads what lies in its directory.
-    process = subprocess.Popen([server, *options], stdout=subprocess.DEVNULL, cwd=tmp_path_factory.mktemp("redis"))
+    process = subprocess.Popen([server, *options], stdout=subprocess.DEVNULL, cwd=directory)
 
     def answers() -> bool:
         try:
@@ -251,7 +257,9 @@ def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
             return False
         return True
 
-    wait_until(answers, what="redis-server")
-    yield port
-    process.terminate()
-    process.wait(PATIENCE_SECONDS)
+    try:
+        wait_until(answers, what="redis-server")
+        yield port
+    finally:
+        process.terminate()
+        process.wait(PATIENCE_SECONDS)

@@ -41,6 +41,7 @@ _DATA_ROLES: Final = (NodeType.CACHE, NodeType.STORAGE)
 FEATURES: Final[Mapping[str, Feature]] = {
     "TYPES": Feature("data types other than strings", Capability.TYPES, _DATA_ROLES),
     "FIELDS": Feature("hash fields with a TTL", Capability.FIELDS, _DATA_ROLES),
+    "FIELD_OPTIONS": Feature("repeated options and options after FIELDS", Capability.FIELD_OPTIONS, _DATA_ROLES),
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),

@@ -22,6 +22,7 @@ CAPABILITIES: Final = (
     | Capability.SIGNING
     | Capability.TYPES
     | Capability.FIELDS
+    | Capability.FIELD_OPTIONS
     | Capability.USERS
     | Capability.ORDERED_SLOTS
     | Capability.JOINT_ANSWERS

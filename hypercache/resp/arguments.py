@@ -13,6 +13,7 @@ INT64_MIN: Final = -(1 << 63)
 INT32_MAX: Final = (1 << 31) - 1
 INT32_MIN: Final = -(1 << 31)
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
+NOVALUES_ERROR: Final = "ERR NOVALUES option can only be used in HSCAN"
 SYNTAX_ERROR: Final = "ERR syntax error"
 
 _INT64_MAX_BYTES: Final = len(str(INT64_MIN))

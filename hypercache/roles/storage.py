@@ -147,7 +147,7 @@ class StorageService(Role):
             backend=self.backend.name,
         )
         self.intake.strings_only = True
-        self.peering.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS)
+        self.peering.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS)
 
     # Stop
 

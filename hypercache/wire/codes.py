@@ -79,6 +79,8 @@ class Capability(IntFlag):
     """Where frames are signed, it takes one Seal for all of a write."""
     RELAY = 1 << 15
     """It relays the links of other nodes, and accepts relayed links."""
+    FIELD_OPTIONS = 1 << 20
+    """It accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
 
 
 class RelayKind(IntEnum):

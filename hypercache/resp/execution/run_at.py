@@ -16,6 +16,11 @@ if TYPE_CHECKING:
 _AT: Final = "hypercache.at"
 
 
+def read_time(session: Session) -> int:
+    """Return the time for TTLs and idle times in replies. A raft store has that of its last entry, which may be long ago."""
+    return max(session.store.now_ms, session.keyspace.now_ms)
+
+
 def at_moment(session: Session, request: Sequence[bytes]) -> list[bytes]:
     """Return what does the same as a request that runs now, whenever that runs."""
     return [_AT.encode(), b"%d" % session.store.now_ms, *request]

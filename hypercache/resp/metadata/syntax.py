@@ -143,7 +143,7 @@ hpexpireat &key @unix-time-milliseconds [condition=(NX|XX|GT|LT)] FIELDS:fields=
 hpexpiretime &key FIELDS:fields={#numfields field...}
 hpttl &key FIELDS:fields={#numfields field...}
 hrandfield &key [options={#count [WITHVALUES]}]
-hscan &key #cursor [MATCH:~pattern] [COUNT:#count]
+hscan &key #cursor [MATCH:~pattern] [COUNT:#count] [NOVALUES]
 hset &key field_value={field value}...
 hsetex &key [condition=(FNX|FXX)]
   [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)]

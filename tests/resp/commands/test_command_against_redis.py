@@ -27,7 +27,7 @@ FLAGS = {
 
 # Their flags stay as they were released; no transaction has them all the same.
 RELEASED = {"save"}
-NEWER = {"zrank", "zrevrank", "client|kill", "command|getkeys", "command|getkeysandflags"}
+NEWER = {"hscan", "zrank", "zrevrank", "client|kill", "command|getkeys", "command|getkeysandflags"}
 """They take more than in Redis 7.0, or it is told of them since."""
 
 OF_KEYS = {"set", "xgroup|create", "xgroup|createconsumer", "xgroup|delconsumer", "xgroup|destroy", "bitfield"}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import SHARE_KEYS_COUNT
-from hypercache.resp.arguments import SYNTAX_ERROR, parse_cursor, parse_int
+from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import Listing
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
 from hypercache.resp.execution.incremental import whole
@@ -99,6 +99,8 @@ def _parse_scan(args: list[bytes]) -> tuple[int, int, bytes, list[bytes]]:
     kind: list[bytes] = []
     for at in range(2, len(args), 2):
         name = args[at].upper()
+        if name == b"NOVALUES":
+            raise CommandError(NOVALUES_ERROR)
         if at + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
         value = args[at + 1]

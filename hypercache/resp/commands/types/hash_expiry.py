@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.arguments import EXPIRY_UNITS, GETEX_OPTIONS, parse_int
+from hypercache.resp.arguments import EXPIRY_UNITS, parse_int
+from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import ONE, ZERO, array, bulk_or_nil, integer
 from hypercache.resp.table import Command, CommandFunction, command
@@ -27,6 +28,21 @@ _REFUSED, _DONE, _DELETED = range(3)
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 _NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"
 _ONE_EXPIRY: Final = "ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified"
+_FIELDS_TWICE: Final = "ERR FIELDS keyword specified multiple times"
+_FIELDS_MISSING: Final = "ERR missing FIELDS argument"
+_FIELDS_MAX_COUNT: Final = (1 << 31) - 1
+
+
+def _wanted(request: Sequence[bytes]) -> str:
+    """Return the feature that the cluster needs for a write. Earlier releases refuse repeated and trailing options."""
+    words = [word.upper() for word in request[2:7]]
+    if b"FIELDS" not in words:
+        return "FIELD_OPTIONS"
+    at = words.index(b"FIELDS")
+    count, *rest = request[at + 3 :] or [b""]
+    width = 2 if request[0].upper() == b"HSETEX" else 1
+    trails = count.isdigit() and len(count) <= len(b"%d" % _FIELDS_MAX_COUNT) and int(count) * width < len(rest)
+    return "FIELD_OPTIONS" if trails or len(set(words[:at])) < at else "FIELDS"
 
 
 def _of_fields(
@@ -41,7 +57,7 @@ def _of_fields(
         group="hash",
         since=since,
         access=access,
-        wants=None if "readonly" in flags else lambda request: "FIELDS",
+        wants=None if "readonly" in flags else _wanted,
     )
 
 
@@ -59,26 +75,99 @@ def _moment(argument: bytes, now_ms: int, name: str, *, seconds: bool, relative:
     return max(1, moment)
 
 
-def _option_moment(option: bytes, argument: bytes, now_ms: int, name: str) -> int:
-    seconds, relative = EXPIRY_UNITS[option]
-    return _moment(argument, now_ms, name, seconds=seconds, relative=relative)
-
-
-def _count(argument: bytes, refusal: str) -> int:
+def _count(argument: bytes, refusal: str, most: int = _FIELDS_MAX_COUNT) -> int:
     count = parse_int(argument, refusal)
-    if count < 1:
+    if not 0 < count <= most:
         raise CommandError(f"ERR {refusal}")
     return count
 
 
-def _fields(args: list[bytes], at: int, refusal: str = "Number of fields must be a positive integer") -> list[bytes]:
-    """Return the fields of ``FIELDS numfields field [field …]``, which begins at a place and is the rest."""
-    if len(args) < at + 2 or args[at].upper() != b"FIELDS":
+def _unknown(argument: bytes) -> CommandError:
+    return CommandError(f"ERR unknown argument: {argument.decode('utf-8', 'surrogateescape')}")
+
+
+def _fields(args: list[bytes]) -> list[bytes]:
+    """Return the fields of a command without options: ``name key FIELDS numfields field [field …]``."""
+    if args[2].upper() != b"FIELDS":
         raise CommandError(_NO_FIELDS)
-    fields = args[at + 2 :]
-    if _count(args[at + 1], refusal) != len(fields):
+    fields = args[4:]
+    if _count(args[3], "Number of fields must be a positive integer", 1 << 63) != len(fields):
         raise CommandError("ERR The `numfields` parameter must match the number of arguments")
     return fields
+
+
+def _field_block(args: list[bytes], at: int, refusal: str, width: int = 1) -> list[bytes]:
+    """Return the arguments after ``FIELDS numfields`` at index ``at``, ``width`` for each field. Options may follow them."""
+    size = width * _count(args[at + 1], refusal)
+    if at + 2 + size > len(args):
+        raise CommandError("ERR wrong number of arguments")
+    return args[at + 2 : at + 2 + size]
+
+
+def _expire_options(args: list[bytes]) -> tuple[bytes, list[bytes]]:
+    """Return the condition (empty for none) and the fields of HEXPIRE and its variants, which may come in any order."""
+    at = 3
+    conditions: set[bytes] = set()
+    fields: list[bytes] = []
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"FIELDS":
+            if fields:
+                raise CommandError(_FIELDS_TWICE)
+            if at + 2 >= len(args):
+                raise CommandError("ERR FIELDS requires at least numfields and one field argument")
+            fields = _field_block(args, at, "Parameter `numFields` should be greater than 0")
+            at += 1 + len(fields)
+        elif option in _CONDITIONS:
+            conditions.add(option)
+        else:
+            raise _unknown(args[at])
+        at += 1
+    if not fields:
+        raise CommandError(_FIELDS_MISSING)
+    if len(conditions) > 1:
+        raise CommandError("ERR Multiple condition flags specified")
+    return b"".join(conditions), fields
+
+
+def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, bytes, int, list[bytes]]:
+    """Parse the arguments of HSETEX (``sets``) or HGETEX, which may come in any order.
+
+    Returns FNX, FXX or nothing; the expiry option or nothing; the deadline or 0; the fields, for HSETEX each with its value.
+    """
+    name, keeps = ("hsetex", b"KEEPTTL") if sets else ("hgetex", b"PERSIST")
+    condition = expiry = b""
+    moment, at = 0, 2
+    fields: list[bytes] = []
+    while at < len(args):
+        option = args[at].upper()
+        if option == b"FIELDS":
+            if fields:
+                raise CommandError(_FIELDS_TWICE)
+            if at + 1 == len(args):
+                raise CommandError(f"ERR wrong number of arguments for '{name}' command")
+            fields = _field_block(args, at, "invalid number of fields", 1 + sets)
+            at += 1 + len(fields)
+        elif sets and option in (b"FNX", b"FXX"):
+            if condition:
+                raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
+            condition = option
+        elif option == keeps or option in EXPIRY_UNITS:
+            if expiry:
+                raise CommandError(_ONE_EXPIRY.format(keeps.decode()))
+            expiry = option
+            if option in EXPIRY_UNITS:
+                at += 1
+                if at == len(args):
+                    raise CommandError("ERR missing expire time")
+                seconds, relative = EXPIRY_UNITS[option]
+                moment = _moment(args[at], now_ms, name, seconds=seconds, relative=relative)
+        else:
+            raise _unknown(args[at])
+        at += 1
+    if not fields:
+        raise CommandError(_FIELDS_MISSING)
+    return condition, expiry, moment, fields
 
 
 # What they do
@@ -133,9 +222,7 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
         value = own(session, args[1], Hash)
         now_ms = session.store.now_ms
         moment = _moment(args[2], now_ms, name, seconds=seconds, relative=relative)
-        condition = args[3].upper()
-        has_condition = condition in _CONDITIONS
-        fields = _fields(args, 4 if has_condition else 3, "Parameter `numFields` should be greater than 0")
+        condition, fields = _expire_options(args)
         if value is None:
             return _numbers([_ABSENT] * len(fields))
         chosen: dict[bytes, None] = {}
@@ -143,7 +230,7 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
         for field in fields:
             if field not in value or (field in chosen and moment <= now_ms):
                 replies.append(_ABSENT)
-            elif _is_met(condition if has_condition else b"", moment if field in chosen else deadline_of(value, field), moment):
+            elif _is_met(condition, moment if field in chosen else deadline_of(value, field), moment):
                 chosen[field] = None
                 replies.append(_DELETED if moment <= now_ms else _DONE)
             else:
@@ -170,8 +257,7 @@ HPEXPIREAT = _setter(
 def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Command:
     def ttl(session: Session, args: list[bytes]) -> bytes:
         value = look_up(session, args[1], Hash)
-        # The time of a store of a log is that of its last entry, which may be long ago.
-        since = max(session.store.now_ms, session.keyspace.now_ms) if relative else 0
+        since = read_time(session) if relative else 0
 
         def shown(field: bytes) -> int:
             if value is None or field not in value:
@@ -182,7 +268,7 @@ def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
             left = max(0, deadline - since)
             return -(-left // 1000) if seconds else left
 
-        return _numbers(map(shown, _fields(args, 2)))
+        return _numbers(map(shown, _fields(args)))
 
     return _of_fields(name, -5, "readonly fast", summary, access="RO access")(ttl)
 
@@ -201,7 +287,7 @@ HPEXPIRETIME = _getter(
 def hpersist(session: Session, args: list[bytes]) -> bytes:
     """Answer of each field whether it would have expired, which it does no more."""
     value = own(session, args[1], Hash)
-    fields = _fields(args, 2)
+    fields = _fields(args)
     if value is None:
         return _numbers([_ABSENT] * len(fields))
     found: dict[bytes, None] = {}
@@ -219,7 +305,7 @@ def hpersist(session: Session, args: list[bytes]) -> bytes:
 def hgetdel(session: Session, args: list[bytes]) -> bytes:
     """Answer what is under fields, and remove them."""
     value = own(session, args[1], Hash)
-    fields = _fields(args, 2)
+    fields = _fields(args)
     # A field that is named twice is gone the second time.
     found = _found(value, fields)
     if value is not None and found:
@@ -238,51 +324,15 @@ def hgetdel(session: Session, args: list[bytes]) -> bytes:
 def hgetex(session: Session, args: list[bytes]) -> bytes:
     """Answer what is under fields: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field [field …]``."""
     value = own(session, args[1], Hash)
-    option, at, moment = args[2].upper(), 2, 0
-    if option in GETEX_OPTIONS:
-        at = 3
-        if option in EXPIRY_UNITS:
-            moment = _option_moment(option, args[3], session.store.now_ms, "hgetex")
-            at = 4
-        if at < len(args) and args[at].upper() in GETEX_OPTIONS:
-            raise CommandError(_ONE_EXPIRY.format("PERSIST"))
-    fields = _fields(args, at)
+    _, expiry, moment, fields = _ex_options(args, session.store.now_ms, sets=False)
     found = _found(value, fields)
     if value is not None and found and moment:
         _end(session, args[1], value, list(found), moment)
-    elif value is not None and at == 3:
+    elif value is not None and expiry == b"PERSIST":
         _persist(session, args[1], value, found)
-    return array([bulk_or_nil(session.resp, found.get(field)) for field in fields])
-
-
-def _setex_options(session: Session, args: list[bytes]) -> tuple[bytes, bytes, int, list[bytes]]:
-    """Return FNX or FXX or nothing; KEEPTTL or a unit or nothing; the moment; fields and values in turn."""
-    condition = expiry = b""
-    moment, at = 0, 2
-    while at < len(args) and args[at].upper() != b"FIELDS":
-        option = args[at].upper()
-        at += 1
-        if option in (b"FNX", b"FXX"):
-            if condition:
-                raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
-            condition = option
-        elif option == b"KEEPTTL" or option in EXPIRY_UNITS:
-            if expiry:
-                raise CommandError(_ONE_EXPIRY.format("KEEPTTL"))
-            expiry = option
-            if option in EXPIRY_UNITS:
-                if at == len(args):
-                    raise CommandError("ERR missing expire time")
-                moment = _option_moment(option, args[at], session.store.now_ms, "hsetex")
-                at += 1
-        else:
-            raise CommandError(f"ERR unknown argument: {args[at - 1].decode('utf-8', 'surrogateescape')}")
-    if len(args) < at + 2:
-        raise CommandError("ERR missing FIELDS argument")
-    pairs = args[at + 2 :]
-    if 2 * _count(args[at + 1], "invalid number of fields") != len(pairs):
-        raise CommandError("ERR wrong number of arguments")
-    return condition, expiry, moment, pairs
+    # A field that expires at once is gone when it is named again.
+    take = found.pop if 0 < moment <= session.store.now_ms else found.get
+    return array([bulk_or_nil(session.resp, take(field, None)) for field in fields])
 
 
 @_of_fields(
@@ -294,7 +344,7 @@ def _setex_options(session: Session, args: list[bytes]) -> tuple[bytes, bytes, i
 )
 def hsetex(session: Session, args: list[bytes]) -> bytes:
     """Set fields: ``HSETEX key [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value [field value …]``."""
-    condition, expiry, moment, pairs = _setex_options(session, args)
+    condition, expiry, moment, pairs = _ex_options(args, session.store.now_ms, sets=True)
     value = own(session, args[1], Hash)
     if value is None:
         value = Hash()
@@ -306,9 +356,9 @@ def hsetex(session: Session, args: list[bytes]) -> bytes:
         notify(session, "h", "hset", args[1])
         _remove(session, args[1], value, fields)
         return ONE
-    write = value.amend if expiry == b"KEEPTTL" else value.put
-    for at in range(0, len(pairs), 2):
-        write(pairs[at], pairs[at + 1])
+    for field, text in zip(pairs[::2], pairs[1::2], strict=True):
+        # Look the method up for each field: a hash changes its class when it loses its last deadline.
+        (value.amend if expiry == b"KEEPTTL" else value.put)(field, text)
     value = expiring(value) if moment else value
     for field in fields if moment else ():
         expire_at(value, field, moment)

@@ -157,8 +157,8 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hscan", -3, "readonly", "Iterates over fields and values of a hash.", since="2.8.0")
 def hscan(session: Session, args: list[bytes]) -> bytes:
-    """Answer the next cursor, some fields and their values."""
-    return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]))
+    """Answer the next cursor, some fields and, unless NOVALUES is given, their values."""
+    return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]), knows_novalues=True)
 
 
 @_command("hrandfield", -2, "readonly", "Returns one or more random fields from a hash.", since="6.2.0")

@@ -131,6 +131,8 @@ def zmscore(session: Session, args: list[bytes]) -> bytes:
 
 
 def _rank(session: Session, args: list[bytes], *, reverse: bool) -> bytes:
+    if len(args) > 4:
+        raise CommandError(f"ERR wrong number of arguments for '{'zrevrank' if reverse else 'zrank'}' command")
     with_score = len(args) == 4 and args[3].upper() == b"WITHSCORE"
     if len(args) > 3 and not with_score:
         raise CommandError(SYNTAX_ERROR)

@@ -42,10 +42,13 @@ def run(client: EngineClient, line: str) -> str:
         ("hexpire h x fields 1 a", NO_INTEGER),
         (f"hpexpire h {MOST_MS} fields 1 a", "-ERR invalid expire time in 'hpexpire' command"),
         (f"hexpireat h {MOST_MS // 1000 + 1} fields 1 a", "-ERR invalid expire time in 'hexpireat' command"),
-        ("hexpire h 9 fields 2 a", MISMATCH),
-        ("hexpire h 9 fields 1 a b", MISMATCH),
+        ("hexpire h 9 fields 2 a", "-ERR wrong number of arguments"),
+        ("hexpire h 9 fields 1 a b", "-ERR unknown argument: b"),
+        ("hexpire h 9 fields 1 a xx", "0"),
+        ("hexpire h 9 nx nx fields 1 a", "1"),
+        ("hexpire h 9 fields 1 a fields 1 b", "-ERR FIELDS keyword specified multiple times"),
         ("hexpire h 9 fields 0 a", "-ERR Parameter `numFields` should be greater than 0"),
-        ("hexpire h 9 gt lt fields 1 a", NO_FIELDS),
+        ("hexpire h 9 gt lt fields 1 a", "-ERR Multiple condition flags specified"),
         ("hexpire h 9 fields 1", "-ERR wrong number of arguments for 'hexpire' command"),
         ("hexpire text x fields 1 a", WRONG_TYPE),
         ("httl h fields 2 a x", "-1 -2"),
@@ -61,9 +64,10 @@ def run(client: EngineClient, line: str) -> str:
         ("hgetex h fields 3 a x a", "1 nil 1"),
         ("hgetex none ex 9 fields 1 a", "nil"),
         ("hgetex h ex 9 px 9 fields 1 a", "-ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified"),
-        ("hgetex h persist 1 fields 1 a", NO_FIELDS),
-        ("hgetex h pxat 1 1", NO_FIELDS),
-        ("hgetex h fields 0 a", NOT_POSITIVE),
+        ("hgetex h persist 1 fields 1 a", "-ERR unknown argument: 1"),
+        ("hgetex h pxat 1 1", "-ERR unknown argument: 1"),
+        ("hgetex h fields 2 a a px 0", "1 nil"),
+        ("hgetex h fields 0 a", "-ERR invalid number of fields"),
         ("hgetex h ex bla fields 1 a", NO_INTEGER),
         ("hgetex h px -1 fields 1 a", "-ERR invalid expire time, must be >= 0"),
         ("hsetex h fields 2 a 5 x 6", "1"),
@@ -77,11 +81,13 @@ def run(client: EngineClient, line: str) -> str:
         ("hsetex h ex fields 1 a b", NO_INTEGER),
         ("hsetex h exat -1 1 a b", "-ERR invalid expire time, must be >= 0"),
         ("hsetex h fields x a b", "-ERR invalid number of fields"),
-        ("hsetex h fields 1 a b more", "-ERR wrong number of arguments"),
+        ("hsetex h fields 1 a b more", "-ERR unknown argument: more"),
+        ("hsetex h fields 1 a b fnx", "0"),
+        ("hscan h 0 novalues match a", "0 a"),
         ("hsetex h fxx fxx fxx fxx", "-ERR Only one of FXX or FNX arguments can be specified"),
         ("hsetex h fxx ex 9 keepttl", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
         ("hsetex h fxx ex 9 px", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
-        ("hsetex h fxx ex 9 fields", "-ERR missing FIELDS argument"),
+        ("hsetex h fxx ex 9 fields", "-ERR wrong number of arguments for 'hsetex' command"),
         ("hsetex text fields 1 a b", WRONG_TYPE),
     ],
 )
@@ -238,3 +244,30 @@ def test_what_another_member_would_not_know_is_refused(line: str) -> None:
     client.server.set_unsupported({"FIELDS": "ERR no field TTLs"})
     assert run(client, line) == "-ERR no field TTLs"
     assert run(client, "httl h fields 1 a") == "-1"
+
+
+@pytest.mark.parametrize("size", [0, 600])
+@pytest.mark.parametrize(("option", "ttls"), [("ex 100", "100 100"), ("", "-1 -1"), ("keepttl", "100 -1")])
+def test_hsetex_sets_all_fields_after_it_has_replaced_the_last_one_with_a_deadline(size: int, option: str, ttls: str) -> None:
+    client = EngineClient()
+    client.run("hset", "h", "other", 0, *range(2 * size))
+    run(client, "hsetex h ex 100 fields 1 a 1")
+    assert run(client, f"hsetex h {option} fields 2 a 2 b 2") == "1"
+    assert (run(client, "hmget h a b"), run(client, "httl h fields 2 a b")) == ("2 2", ttls)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_new"),
+    [
+        ("hsetex h fnx ex 9 fields 2 a 1 b 2", False),
+        ("hexpire h 9 nx fields 1 nx", False),
+        ("hgetex h fields 1 a", False),
+        ("hsetex h fields 1 a 1 ex 9", True),
+        ("hgetex h fields 1 a persist", True),
+        ("hexpire h 9 nx nx fields 1 a", True),
+    ],
+)
+def test_an_order_of_options_that_another_member_would_refuse_is_refused(line: str, *, is_new: bool) -> None:
+    client = EngineClient()
+    client.server.set_unsupported({"FIELD_OPTIONS": "ERR too new"})
+    assert (run(client, line) == "-ERR too new") == is_new

@@ -1,0 +1,135 @@
+"""Commands and options that Redis 7.0 lacks, in random sequences against Redis 8 and Valkey 9.
+
+A server is found through its environment variable, or on the PATH. Without it the test is skipped, also in CI.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import shutil
+import subprocess
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
+
+import pytest
+
+from hypercache.resp import built_in_commands
+from tests.conftest import redis_server
+from tests.resp.data_commands import expanded, words
+from tests.resp.exchange import SocketClient
+from tests.resp.families import LATER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+    from tests.conftest import NodeProcess
+
+pytestmark = pytest.mark.trial
+
+SERVERS: Final = {"Redis": ("REDIS8_SERVER", "redis-server", (8, 8)), "Valkey": ("VALKEY9_SERVER", "valkey-server", (9, 1))}
+"""The environment variable, the program and the oldest version: earlier ones parse the options differently."""
+
+SEQUENCES_COUNT: Final = 60
+COMMANDS_COUNT: Final = 20
+FIELDS: Final = ["a", "b", "c", "d"]
+MOMENTS_MS: Final = ["1", "4102444800000", "4102444800500", "4102444900000"]
+NAMES: Final = "hsetex hsetex hgetex hpexpireat hexpireat hexpire hpexpire hgetdel hpersist hexpiretime hpexpiretime"
+OTHERS: Final = [
+    words(line)
+    for template in (
+        "hset K <a b d> <1 x>|hsetnx K d 5|hdel K <a b c d>|hincrby K <a d> 2|hincrbyfloat K <b c> 0.5|hlen K|hexists K a|del K",
+        "hstrlen K a|rename K L|copy L K replace|pexpireat K 4102444800123|persist K|pexpiretime K|type K|zadd Z 1.5 a 2 b",
+        "<zrank zrevrank> <Z K nokey> <a x> <withscore bad>|<zrank zrevrank> Z a withscore x|zscan Z 0 novalues|scan 0 novalues",
+        "hscan K 0 match <a x> count 1000 novalues|hscan K 0 novalues count 1000 match b|client no-touch <on off x>",
+        "client setinfo <lib-name lib-ver> <a ''>",
+    )
+    for each in template.split("|")
+    for line in expanded(each)
+]
+NOISE: Final = "nx xx gt lt fnx fxx keepttl persist ex pxat fields 0 -1 x 9223372036854775807 2147483648"
+STATES: Final = [
+    *(LATER["fields"].preparations(state) for state in LATER["fields"].states),
+    [[b"hset", b"K", *(b"%d" % (number // 2) for number in range(1200)), b"a", b"1", b"b", b"2"]],
+]
+READS: Final = [words("hmget K a b c d"), words("hpexpiretime K fields 4 a b c d"), words("exists K")]
+
+
+@pytest.fixture(params=SERVERS)
+def peer(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, SocketClient]]:
+    variable, program, oldest = SERVERS[request.param]
+    path = os.environ.get(variable) or shutil.which(program)
+    said = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout if path else ""
+    found = re.match(rf"{request.param} server v=(\d+)\.(\d+)", said)
+    if path is None or found is None or (int(found[1]), int(found[2])) < oldest:
+        pytest.skip(f"{request.param} {oldest[0]}.{oldest[1]} or later is not installed: put it on the PATH, or set {variable}")
+    with redis_server(path, tmp_path) as port, closing(SocketClient(port)) as client:
+        yield request.param, client
+
+
+def field_command(rng: random.Random) -> list[str]:
+    """Return a valid command on fields whose effect does not depend on the time."""
+    fields = rng.choices(FIELDS, k=rng.randint(1, 3))
+    moment = rng.choice(MOMENTS_MS)
+    expiry = rng.choice(([], ["pxat", moment], ["exat", moment[:10]], ["px", "0"], ["ex", "0"]))
+    name = rng.choice(NAMES.split())
+    options: list[str] = []
+    if name == "hsetex":
+        options = [*rng.choice(([], [], ["fnx"], ["fxx"])), *(expiry or rng.choice(([], ["keepttl"])))]
+    elif name == "hgetex":
+        options = expiry or rng.choice(([], ["persist"]))
+    elif name in ("hpexpireat", "hexpireat", "hexpire", "hpexpire"):
+        options = [
+            {"hpexpireat": moment, "hexpireat": moment[:10]}.get(name, "0"),
+            *rng.choice(([], ["nx"], ["xx"], ["gt"], ["lt"])),
+        ]
+    rest = [word for field in fields for word in (field, str(rng.randrange(9)))] if name == "hsetex" else fields
+    return [name, "K", *options, "fields", str(len(fields)), *rest]
+
+
+def any_command(rng: random.Random, *, malformed: bool) -> list[bytes]:
+    if rng.random() < 0.3:
+        return rng.choice(OTHERS)
+    if rng.random() < 0.05:
+        # Fields that exist would have a time to live that depends on the clock.
+        return words(f"{rng.choice(('httl', 'hpttl'))} K fields 2 x 0")
+    command = field_command(rng)
+    while malformed and rng.random() < 0.3:
+        at = rng.randint(2, len(command))
+        if rng.random() < 0.3:
+            del command[at - 1 : at + rng.randrange(3)]
+            command[1:2] = ["K"]
+        else:
+            command.insert(at, rng.choice(NOISE.split()))
+    return [word.encode() for word in command]
+
+
+def test_the_sequences_have_every_newer_command() -> None:
+    rng = random.Random(1)
+    table = built_in_commands()
+    entries = [each for entry in table.commands.values() for each in (entry, *entry.subcommands.values())]
+    newer = {each.name for each in entries if tuple(map(int, each.since.split("."))) >= (7, 2) and each.group != "cluster"}
+    assert newer <= {entry.name for _ in range(5000) if (entry := table.resolve(any_command(rng, malformed=False))) is not None}
+
+
+@pytest.mark.parametrize("level", ["async", "raft"])
+def test_newer_commands_are_answered_as_the_peer_does(
+    start_node: Callable[..., NodeProcess], peer: tuple[str, SocketClient], seed: int, level: str
+) -> None:
+    name, theirs = peer
+    rng = random.Random(seed)
+    with closing(SocketClient(start_node().resp_port)) as ours:
+        if level != "async":
+            assert ours.run("hypercache.store", "create", "books", "level", level) == b"+OK\r\n"
+            assert ours.run("select", "books") == b"+OK\r\n"
+        for number in range(SEQUENCES_COUNT):
+            for client in (ours, theirs):
+                client.run("hello", 2 + number % 2)
+                for command in ([b"del", b"K", b"L", b"Z"], *STATES[number % len(STATES)]):
+                    client.run(*command)
+            # Redis and Valkey disagree on which malformed commands are errors. HyperCache follows Redis.
+            for command in [any_command(rng, malformed=name == "Redis") for _ in range(COMMANDS_COUNT)]:
+                got, expected = ([client.run(*each) for each in (command, *READS)] for client in (ours, theirs))
+                assert got == expected, command
