@@ -180,6 +180,8 @@ ACKNOWLEDGED_MAX_COUNT: Final = 16384
 ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
 # The arguments of all commands between MULTI and EXEC.
 TRANSACTION_MAX_BYTES: Final = 256 * MIB
+WATCHED_MISSING_MAX_BYTES: Final = 32 * MIB
+"""Memory per store for watched keys that do not exist, about 120,000 keys. Beyond it, EXEC aborts for the oldest watches."""
 # For a member whose memory is full: how many keys are evicted in one turn, and how many may be due, by member and store.
 REMOTE_EVICTION_SLICE_COUNT: Final = 64
 REMOTE_EVICTION_MAX_COUNT: Final = 4096
@@ -215,6 +217,8 @@ BLOCKED_SLICE_SECONDS: Final = 3.0
 BLOCKED_SLICE_COUNT: Final = 64
 BLOCKED_PAUSE_SECONDS: Final = 0.002
 """So many of these keys it looks at in one go, and rests so long before it looks at more."""
+BLOCKED_PRIORITY_SECONDS: Final = 0.25
+"""How long a command that removes data waits at most for blocked clients to be served first, e.g. by a node that has died."""
 
 EMPTYING_SLICE_COUNT: Final = 512
 FORWARDS_MAX_COUNT: Final = 65_536

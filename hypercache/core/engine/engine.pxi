@@ -591,7 +591,7 @@ cdef class Engine:
         for at in range(count):
             fetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
 
-    cdef inline bint runs_here(self, Request* request) noexcept:
+    cdef inline bint runs_here(self, Request* request) except -1:
         """Say whether a command may run on this node's table, by what is known without looking for its keys."""
         cdef Argument* arguments
         cdef uint32_t slot
@@ -600,7 +600,7 @@ cdef class Engine:
             return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
         if self.queue is not None:
             return True
-        if self.allows != NULL and not self.has_right(request):
+        if (self.allows != NULL and not self.has_right(request)) or competes_with_waiters(self, request):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True

@@ -574,7 +574,7 @@ cdef inline bint is_own(Engine engine, Request* request) noexcept:
     return engine.owns == NULL or engine.owns[request.slot]
 
 
-cdef inline bint is_on_one_key(Engine engine, Request* request) noexcept:
+cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
     """Say whether a command is on one key and nothing else, answers at once, and may surely be run by its client."""
     cdef Core core = engine.core
     cdef int op = request.op
@@ -584,7 +584,7 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) noexcept:
         return False
     if not (core.has_slot[op] or (family_of(op) == FAMILY_MULTI_KEY and request.count == 2)):
         return False
-    return engine.allows == NULL or engine.has_right(request)
+    return (engine.allows == NULL or engine.has_right(request)) and not competes_with_waiters(engine, request)
 
 
 cdef inline bint is_passed_on(Engine engine, Request* request) except -1:

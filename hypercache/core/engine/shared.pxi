@@ -65,7 +65,7 @@ cdef class Core:
     cdef frozenset quiet
     cdef int known
     cdef int[KNOWN_MAX_COUNT] least, most
-    cdef bint[KNOWN_MAX_COUNT] grows, writes, has_one_key, blocks, in_scripts
+    cdef bint[KNOWN_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
     # Whether the command declares `Command.wants`.
     cdef bint[KNOWN_MAX_COUNT] wants_feature
     # Of what has subcommands, which one is meant by which word; None for the others. Where the first key stands.
@@ -202,7 +202,7 @@ cdef class Core:
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
         self.wants_feature[op] = entry.wants is not None
         self.has_slot[op] = entry.only_key > 0
-        self.blocks[op] = entry.blocks is not None
+        self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes
         # PFCOUNT is no write, and yet nothing for scripts that write nothing; a script that has published must not begin anew.
         self.in_scripts[op] = "noscript" not in entry.flags and entry.name not in ("pfcount", "publish")
         if entry.touches_session and op >= OPS_COUNT and entry.name != "time":

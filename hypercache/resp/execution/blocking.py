@@ -4,6 +4,9 @@ Such a command answers nil where there is nothing yet. Its client's door tries i
 kind. Those who wait for a key are tried in the order in which they came; the first that gets nothing ends that. So nothing is taken
 for a client that is gone, whichever node has the key. Where another node serves a key, the door asks that one to say when there is
 something, once for all clients that wait for it (`hypercache.resp.execution.remote_blocking`).
+
+Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
+are deferred (`Waiting.run_after_waiters`), so that a push followed by a pop does not overtake the client.
 """
 
 from __future__ import annotations
@@ -13,9 +16,9 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.execution.remote_blocking import LOOKOUT_SECONDS, NOTHING, Lookouts, kind_of
+from hypercache.resp.execution.remote_blocking import LASTING, LOOKOUT_SECONDS, NOTHING, Lookouts, kind_of
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import NIL2, NIL3, ONE, ZERO, error, null_array
 from hypercache.slots import slot_of
@@ -35,13 +38,13 @@ _LEAST_SECONDS: Final = 0.05
 """Nobody waits for less, as in Redis, whose clock for this is coarse: programs look whether a client waits."""
 
 _GRACE_SECONDS: Final = 0.05
-"""So long has another node's client the first try at what its node was told of."""
+"""So long has another node's client the first try at the stream that its node was told of."""
 
 
 class Waiter:
     """Somebody who waits."""
 
-    __slots__ = ("_done", "gone", "kind", "places", "timer", "waiting")
+    __slots__ = ("_done", "gone", "kind", "places", "timer", "trying", "waiting")
 
     def __init__(self, waiting: Waiting, places: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
         self.waiting = waiting
@@ -49,6 +52,7 @@ class Waiter:
         self.kind = kind
         self.gone = gone  # the reply where a key is deleted, or gets a value of another type; empty where it waits on
         self.timer: Any = None  # ends it; None for ever
+        self.trying = False  # whether it is being served
         self._done: Callable[[bytes], None] | None = done
 
     @property
@@ -74,7 +78,7 @@ class Waiter:
 class BlockedClient(Waiter):
     """A client that waits."""
 
-    __slots__ = ("_last", "entry", "missed", "otherwise", "request", "session", "shared", "trying")
+    __slots__ = ("_last", "entry", "missed", "otherwise", "request", "session", "shared")
 
     def __init__(
         self,
@@ -93,7 +97,6 @@ class BlockedClient(Waiter):
         self.entry = entry
         self.request = request
         self.otherwise = otherwise  # the reply when its time is over
-        self.trying = False
         self.missed: dict[Place, str] = {}  # the keys that something has come to meanwhile, as `Waiting.changed` was told
         self.shared = blocks.shared  # whether what it gets is there for others, too
         # The reply if what is being tried brings nothing, where that is decided.
@@ -122,6 +125,16 @@ class BlockedClient(Waiter):
         super().cancel()
 
 
+class RemoteWaiter(Waiter):
+    """The blocked clients of another node. It is `trying` from the notification until that node asks again or releases the key."""
+
+    __slots__ = ("asker",)
+
+    def __init__(self, waiting: Waiting, asker: object, place: Place, kind: str, done: Callable[[bytes], None]) -> None:
+        super().__init__(waiting, [place], kind, ONE if kind == LASTING else b"", done)
+        self.asker = asker  # the link to that node
+
+
 class Waiting:
     """All who wait at this node."""
 
@@ -137,7 +150,9 @@ class Waiting:
         self._ready: OrderedDict[Place, str] = OrderedDict()
         self._lookouts = Lookouts(server, clock, self.changed)
         # Other nodes that are to be told, by link, store's name, key and type.
-        self._watched: dict[tuple[object, str, bytes, str], Waiter] = {}
+        self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
+        # The commands that are deferred until a key's waiters have been served, the first first, each with its timer.
+        self._deferred: dict[Place, dict[Callable[[], None], Any]] = {}
         self._serving = False
         self._turn: Any = None
         self._sweep: Any = None
@@ -191,22 +206,34 @@ class Waiting:
 
         submit(session, request, answered)
 
-    def watch(self, asker: Any, store: StoreLike, key: bytes, kind: str, *, minds: bool) -> None:
-        """Tell another node once of a key's new value of a type, for its waiting clients; with ``minds`` also if the key goes."""
+    def watch(self, asker: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False) -> None:
+        """Tell another node once of a key's new value of a type, for its waiting clients; of a stream also if the key goes.
+
+        ``notified``: the value is there, and the caller tells the node.
+        """
         name = asker, store.name, key, kind
-        known = self._watched.get(name)
-        if known is not None:
-            known.timer.reset(LOOKOUT_SECONDS)
-            return
+        self.release(asker, store, key)
+        watcher = self._watched.get(name)
+        if watcher is None:
 
-        def tell(reply: bytes) -> None:
-            del self._watched[name]
-            if reply != ZERO:
-                self._server.channels.tell_node(asker, store.name, key, kind, kind_of(store, key))
+            def end(reply: bytes) -> None:
+                del self._watched[name]
+                if reply != ZERO:
+                    self._server.channels.tell_node(asker, store.name, key, kind, kind_of(store, key))
+                elif kind_of(store, key) != NOTHING:
+                    self.changed(store, key)
 
-        watcher = self._watched[name] = Waiter(self, [(store, key)], kind, ONE if minds else b"", tell)
-        watcher.timer = self._clock.callLater(LOOKOUT_SECONDS, watcher.end, ZERO)
-        self._add(watcher)
+            watcher = self._watched[name] = RemoteWaiter(self, asker, (store, key), kind, end)
+            watcher.timer = self._clock.callLater(LOOKOUT_SECONDS, watcher.end, ZERO)
+            self._add(watcher)
+        watcher.trying = notified
+        watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else LOOKOUT_SECONDS)
+
+    def release(self, asker: Any, store: StoreLike, key: bytes) -> None:
+        """End the turn of another node's clients at a key."""
+        for watcher in self._being_served((store, key)):
+            if isinstance(watcher, RemoteWaiter) and watcher.asker is asker:
+                watcher.end(ZERO)
 
     def _add(self, waiter: Waiter) -> None:
         for place in waiter.places:
@@ -226,6 +253,7 @@ class Waiting:
             if queue is None or waiter not in queue:
                 continue
             del queue[waiter]
+            self._resume_soon(place)
             if not queue:
                 del self._queues[place]
                 self._lookouts.forget(*place, waiter.kind)
@@ -233,6 +261,67 @@ class Waiting:
                 self._minding[place] -= 1
                 if not self._minding[place]:
                     del self._minding[place]
+
+    # Commands that compete with waiters
+
+    def competes(self, session: Session, entry: Command, request: list[bytes]) -> bool:
+        """Return True if a command may remove data from a key that somebody waits for."""
+        if not (entry.deletes and self._queues) or entry.answers_later:
+            return False
+        return any((session.store, request[at]) in self._queues for at in key_places(entry, request))
+
+    def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+        """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
+        blocks = entry.blocks is not None
+        places = [(session.store, request[at]) for at in key_places(entry, request)]
+        claimed = next((place for place in places if self._is_claimed(place, session.asker if blocks else None)), None)
+
+        def start() -> None:
+            if blocks and not session.forwarded:
+                self.run(session, entry, request, done)
+            else:
+                submit(session, request, done)
+
+        def resume() -> None:
+            # A blocking command takes nothing for a client that has gone.
+            if not (blocks and session.closing):
+                start()
+
+        if claimed is None:
+            start()
+        else:
+            timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
+            self._deferred.setdefault(claimed, {})[resume] = timer
+
+    def _is_claimed(self, place: Place, asker: object = None) -> bool:
+        """Return True if waiters are about to get a key's data, unless they are those of the node ``asker``."""
+        if not self._is_here(place):
+            return place in self._ready or any(waiter.trying for waiter in islice(self._queues.get(place, ()), 1))
+        if kind_of(*place) == NOTHING:
+            return False
+        served = self._being_served(place)
+        if any(isinstance(waiter, RemoteWaiter) and waiter.asker is asker for waiter in served):
+            return False
+        return bool(served) or place in self._ready
+
+    def _being_served(self, place: Place) -> list[Waiter]:
+        return [waiter for waiter in self._queues.get(place, ()) if waiter.trying]
+
+    def _resume_soon(self, place: Place) -> None:
+        if place in self._deferred:
+            self._clock.callLater(0, self._resume_all, place)
+
+    def _resume_all(self, place: Place) -> None:
+        while place in self._deferred and not self._is_claimed(place):
+            self._resume(place, next(iter(self._deferred[place])))
+
+    def _resume(self, place: Place, resume: Callable[[], None]) -> None:
+        timer = self._deferred[place].pop(resume)
+        if not self._deferred[place]:
+            del self._deferred[place]
+        if timer.active():
+            timer.cancel()
+        resume()
 
     # What comes
 
@@ -279,7 +368,9 @@ class Waiting:
         self._serving = True
         try:
             while self._ready:
-                self._try_next(*self._ready.popitem(last=False))
+                place, kind = self._ready.popitem(last=False)
+                self._try_next(place, kind)
+                self._resume_soon(place)
         finally:
             self._serving = False
 
@@ -296,30 +387,42 @@ class Waiting:
             if not here:
                 self._ask(place)
             return
+        # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
+        runs_now = here and place[0].guard is not None and place[0].source is None
         for waiter in self._in_turn(place):
             if kind != waiter.kind:
                 if waiter.gone:
                     waiter.end(waiter.gone)
-            elif not isinstance(waiter, BlockedClient):
-                # Another node's clients are about to try.
-                waiter.end(ONE)
-                self._clock.callLater(_GRACE_SECONDS, self.changed, *place)
-                return
-            elif waiter.trying:
-                # What it leaves is for the next; it may be looking at another key, or have looked too early.
-                waiter.missed[place] = kind
-                if not waiter.shared:
+            elif isinstance(waiter, RemoteWaiter):
+                if here:
+                    self._notify(waiter, place)
                     return
-            elif waiter.session.is_disconnected():
-                # Its connection is about to be closed, and what it took would be lost.
-                waiter.cancel()
-            else:
-                waiter.trying = True
-                submit(waiter.session, waiter.request, partial(self._tried, place, waiter))
-                if not waiter.shared:
+            elif isinstance(waiter, BlockedClient):
+                if waiter.trying:
+                    # What it leaves is for the next; it may be looking at another key, or have looked too early.
+                    waiter.missed[place] = kind
+                elif waiter.over or waiter.session.is_disconnected():
+                    # Its connection is about to be closed, and what it took would be lost.
+                    waiter.cancel()
+                    continue
+                else:
+                    waiter.trying = True
+                    submit(waiter.session, waiter.request, partial(self._tried, place, waiter))
+                if not (waiter.shared or (runs_now and waiter.trying and kind_of(*place) == kind)):
                     return
         if not here:
             self._ask(place)
+
+    def _notify(self, waiter: RemoteWaiter, place: Place) -> None:
+        """Give another node's clients their turn. The next waiter's comes when that node has answered, or the time is over."""
+        if waiter.kind == LASTING:
+            # Readers leave a stream's entries for others.
+            waiter.end(ONE)
+            self._clock.callLater(_GRACE_SECONDS, self.changed, *place)
+        elif not waiter.trying:
+            waiter.trying = True
+            waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
+            self._server.channels.tell_node(waiter.asker, place[0].name, place[1], waiter.kind, waiter.kind)
 
     def _in_turn(self, place: Place) -> Iterator[Waiter]:
         """Yield who waits for a key, the first first: mostly it is the one, and nobody else need be looked up."""
@@ -337,6 +440,8 @@ class Waiting:
             self._ask(place)
         for each, kind in missed.items():
             self.changed(*each, kind)
+        for each in client.places:
+            self._resume_soon(each)
 
     # Where the keys are
 
@@ -353,8 +458,8 @@ class Waiting:
         return {waiter.kind for waiter in self._queues.get(place, ())}
 
     def _ask(self, place: Place, *, again: bool = False) -> None:
-        """Have the primary of a key say when there is something."""
-        for kind in self._kinds(place):
+        """Have the primary of a key say when there is something. Other nodes ask for their clients themselves."""
+        for kind in {waiter.kind for waiter in self._queues.get(place, ()) if isinstance(waiter, BlockedClient)}:
             self._lookouts.ask(*place, kind, again=again)
 
     def _look_again(self) -> None:

@@ -127,8 +127,8 @@ class Executor:
         if entry.touches_session:
             self._rebind = True
         session, waiting = self._session, self._session.server.waiting
-        if entry.takes_time and session.transaction is None:
-            run = self._run_later(entry)
+        if (entry.takes_time or entry.deletes) and session.transaction is None:
+            run = self._run_later(entry, request)
             if run is not None:
                 session.last_command = entry.name
                 entry.calls += 1
@@ -140,11 +140,15 @@ class Executor:
             waiting.serve()
         return reply
 
-    def _run_later(self, entry: Command) -> Callable[[Session, Command, list[bytes], Callable[[bytes], None]], None] | None:
+    def _run_later(
+        self, entry: Command, request: list[bytes]
+    ) -> Callable[[Session, Command, list[bytes], Callable[[bytes], None]], None] | None:
         """Return what runs a command that may have to wait, or take long; None where it is run like any other."""
         server = self._session.server
         if entry.steps is not None and server.steps is not None:
             return server.steps.run
+        if server.waiting is not None and server.waiting.competes(self._session, entry, request):
+            return server.waiting.run_after_waiters
         if entry.blocks is not None and server.waiting is not None and not self._session.forwarded:
             return server.waiting.run
         return None
@@ -298,19 +302,19 @@ class Executor:
         if (
             entry is None
             or entry.touches_session
-            or self._may_wait(entry)
             or not entry.min_arguments <= len(request) <= entry.max_arguments
+            or self._may_wait(entry, request)
         ):
             return None
         session = self._session
         rights = session.account.rights
         return entry if session.authenticated and (rights is None or rights.denial(entry, request) is None) else None
 
-    def _may_wait(self, entry: Command) -> bool:
+    def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Say whether a command's reply may come later, whichever node has its keys."""
         if entry.runs_script and self._session.store.log is not None:
             return True
-        return entry.answers_later or (entry.takes_time and self._run_later(entry) is not None)
+        return entry.answers_later or ((entry.takes_time or entry.deletes) and self._run_later(entry, request) is not None)
 
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Say whether a command must wait for the end of a pause, or of what is aside."""

@@ -2,6 +2,8 @@
 
 They are asked of many keys at once, answer at once, and tell later, once, of each that had nothing. Answers that are held back
 until there is something would be too many for a link: with a thousand of them nothing else got through.
+
+A node that has reported a list or a sorted set defers other clients' pops until it is asked again, or the key is released.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ AWAIT: Final = "hypercache.await"
 NOTHING: Final = "none"
 """The type of what is not there, as TYPE has it."""
 
-_LASTING: Final = "stream"
+LASTING: Final = "stream"
 """The type of values that are read and stay: more may come."""
 
 _MORE: Final = b":2\r\n"
@@ -53,6 +55,8 @@ class Lookouts:
         self._heard = heard
         # By the store's name, the key, and the type that is waited for.
         self._asked: dict[tuple[str, bytes, str], StoreLike] = {}
+        # The keys that were reported since, and that their primary keeps for this node's clients.
+        self._reserved: set[tuple[str, bytes, str]] = set()
         self._untold: dict[tuple[StoreLike, str], list[bytes]] = {}
         self._turn: Any = None
         server.channels.came = self._came
@@ -63,13 +67,21 @@ class Lookouts:
         if name in self._asked and not again:
             return
         self._asked[name] = store
+        self._reserved.discard(name)
+        self._send_soon(store, key, kind)
+
+    def _send_soon(self, store: StoreLike, key: bytes, kind: str) -> None:
         self._untold.setdefault((store, kind), []).append(key)
         if self._turn is None:
             self._turn = self._clock.callLater(0, self._ask_all)
 
     def forget(self, store: StoreLike, key: bytes, kind: str) -> bool:
         """Hear no more of a key; return whether that was asked."""
-        return self._asked.pop((store.name, key, kind), None) is not None
+        name = store.name, key, kind
+        if name in self._reserved:
+            self._reserved.remove(name)
+            self._send_soon(store, key, NOTHING)
+        return self._asked.pop(name, None) is not None
 
     def _ask_all(self) -> None:
         self._turn = None
@@ -83,6 +95,8 @@ class Lookouts:
                 submit(asking, [AWAIT.encode(), kind.encode(), *some], partial(self._answered, store, kind, some))
 
     def _answered(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
+        if kind == NOTHING:
+            return
         if reply.startswith(b"*"):
             for key, answer in zip(keys, elements(reply), strict=True):
                 if answer == ONE:
@@ -97,7 +111,14 @@ class Lookouts:
     def _came(self, name: str, key: bytes, kind: str, found: str) -> None:
         store = self._asked.pop((name, key, kind), None)
         if store is not None:
+            if kind != LASTING:
+                self._reserved.add((name, key, kind))
             self._heard(store, key, found)
+        elif (
+            kind != LASTING and (name, key, kind) not in self._reserved and (store := self._server.keyspace.named(name)) is not None
+        ):
+            # The clients that waited have gone.
+            self._send_soon(store, key, NOTHING)
 
 
 @command(
@@ -111,13 +132,18 @@ class Lookouts:
     between_nodes=True,
 )
 def await_(session: Session, args: list[bytes]) -> bytes:
-    """Answer 1 for each key that has one, 2 where others will be told of more, else 0: ``type key [key …]``."""
-    kind, waiting = args[1].decode(errors="replace"), session.server.waiting
+    """Answer 1 for each key that has one, 2 where others will be told of more, else 0: ``type key [key …]``.
+
+    The type ``none`` releases the keys: the sender's clients wait for them no more.
+    """
+    kind, store = args[1].decode(errors="replace"), session.store
+    waiting = None if session.asker is None else session.server.waiting
     replies = []
     for key in args[2:]:
-        is_there = kind_of(session.store, key) == kind
-        watches = waiting is not None and session.asker is not None and (kind == _LASTING or not is_there)
-        if waiting is not None and watches:
-            waiting.watch(session.asker, session.store, key, kind, minds=kind == _LASTING)
-        replies.append(ZERO if not is_there else _MORE if watches else ONE)
+        is_there = kind_of(store, key) == kind
+        if waiting is not None and kind == NOTHING:
+            waiting.release(session.asker, store, key)
+        elif waiting is not None:
+            waiting.watch(session.asker, store, key, kind, notified=is_there and kind != LASTING)
+        replies.append(ZERO if not is_there else _MORE if waiting is not None and kind == LASTING else ONE)
     return array(replies)

@@ -55,6 +55,17 @@ cdef inline bint is_awaited(Engine engine, Argument* key) except -1:
     return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.at, key.size))
 
 
+cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:
+    """Return True if the command may remove data that a blocked client waits for. Python orders it after those clients."""
+    cdef int i
+    if not engine.core.deletes[request.op] or engine.store.awaited is None:
+        return False
+    for i in range(1, request.count):
+        if is_awaited(engine, &engine.reader.arguments[request.first + i]):
+            return True
+    return False
+
+
 cdef inline bint may_remove(Engine engine) noexcept:
     """Say whether nobody must remember that a key was deleted."""
     return engine.table.dirty is None or engine.table.alone
