@@ -34,6 +34,7 @@ class _Server:
     """What commands may know of the server: the same on every node."""
 
     packing = Packing()
+    redis_version = ServerContext.redis_version
     router = None
     steps = None
     unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
@@ -61,6 +62,7 @@ class _Server:
 class _Session:
     """What commands need of a session; it is its keyspace as well, for there is one store alone."""
 
+    maxmemory = 0
     no_touch = False
     authenticated = True
     clustered = scripted = False
@@ -71,6 +73,12 @@ class _Session:
         self.keyspace = self
         self.resp = 2
         self.store: Any = None
+
+    @property
+    def now_ms(self) -> int:
+        """The time of the entry, Unix milliseconds."""
+        now_ms: int = self.store.now_ms
+        return now_ms
 
     def by_index(self, index: int) -> Any:
         """Refuse: what other stores hold is no part of the log."""

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hypercache.store.histories import Histories
+    from hypercache.store.missing_keys import MissingKeys
     from hypercache.store.table import Table
     from hypercache.store.tombstones import Tombstones
 
@@ -115,6 +116,7 @@ class Replica:
         "_events",
         "_expires_alone",
         "_histories",
+        "_missing",
         "_rng",
         "_tombstones",
         "floor",
@@ -145,6 +147,8 @@ class Replica:
         # None where the later stamp decides by itself.
         self._histories: Histories | None = None
         self._tombstones = buried
+        # None until a missing key is watched.
+        self._missing: MissingKeys | None = None
 
     @property
     def count(self) -> int:
@@ -343,6 +347,9 @@ class Replica:
 
     def _bury(self, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         self.table.delete(key)
+        if self._missing is not None:
+            # Replication sends only the deletion of a key that was created and deleted on another node.
+            self._missing.discard(key)
         self._tombstones.bury(slot_of(key), key, stamp, evicted=evicted)
 
     def _expires_now(self, key: bytes) -> bool:

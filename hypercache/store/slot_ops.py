@@ -12,7 +12,7 @@ import msgspec
 from xxhash import xxh64_intdigest
 
 from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
-from hypercache.slots import flags_of, numbered, slots_in
+from hypercache.slots import flags_of, numbered, slot_of, slots_in
 from hypercache.store.maintenance import Upkeep
 from hypercache.store.table import NEVER
 
@@ -127,6 +127,8 @@ class Slotwise(Upkeep):
     def drop_slot(self, slot: int) -> None:
         """Forget everything of a slot at once, as if it had never been there: nobody is told. `tend` frees the memory."""
         self.table.drop(slot)
+        if self._missing is not None and self._missing.slots[slot]:
+            self._missing.discard_if(lambda key: slot_of(key) == slot)
         self._tombstones.drop_slot(slot)
         if self._histories is not None:
             self._histories.drop_slot(slot)

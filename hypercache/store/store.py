@@ -26,6 +26,7 @@ from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
 from hypercache.store.field_expiry import Parted
 from hypercache.store.histories import Histories
+from hypercache.store.missing_keys import MissingKeys
 from hypercache.store.operation_log import OperationLog
 from hypercache.store.replica import held_by_table
 from hypercache.store.table import TICK_MS
@@ -130,7 +131,7 @@ class Store(Parted):
             vectors. None where the later stamp wins.
         replicas: how many nodes hold each key; 0 for the node's setting.
         created: the entry of the control plane that made it: another store of its name has another; 0 for one that is always there.
-        exchanges: how often its content was exchanged for another store's.
+        exchanges: how often its content was exchanged or replaced as a whole.
         guard: what the replies of its commands wait for; None for nothing.
         awaited: hears of new values that are no strings: clients wait for them; None for nobody.
         source: where keys that it lacks come from; None for nowhere.
@@ -287,13 +288,19 @@ class Store(Parted):
         return None if self._expires_now(key) else self.table.deadline(key)
 
     def mark(self, key: bytes) -> bytes:
-        """Return a text that changes with the key, empty if it is not live. Logged stores go by the value: stamps differ there."""
-        if self._expires_now(key):
-            return b""
-        if self._log is None:
-            stamp = self.table.stamp_of(key)
-            return b"%d %d" % (self.exchanges, stamp) if stamp else b""
-        found = self.table.record(key)
+        """Return a string that changes with every write of the key, for WATCH. It is valid on this node only."""
+        if self._expires_now(key) or self.table.deadline(key) is None:
+            if self._missing is None:
+                self._missing = MissingKeys()
+                self.table.report_writes(self._missing)
+            return self._missing.token(key, self.stamp)
+        mark = b"%d %d" % (self.exchanges, self.table.stamp_of(key))
+        # In a store of level raft, different records on two members can have the same stamp.
+        return mark if self._log is None else b"%b %b" % (mark, self.content_mark(key))
+
+    def content_mark(self, key: bytes) -> bytes:
+        """Return a digest of the key's value and deadline, empty if it is not live. It is the same on every member."""
+        found = None if self._expires_now(key) else self.table.record(key)
         return b"" if found is None else b"%d %d" % (found[1], xxh3_128_intdigest(encoded(found[0])))
 
     def idle_seconds(self, key: bytes) -> int | None:
@@ -521,6 +528,7 @@ class Store(Parted):
         self._empty()
         self.lapsed = None
         self._tombstones.clear()
+        self._invalidate_marks()
 
     def exchange(self, other: Store) -> None:
         """Exchange what is in two stores; each keeps its name and its bounds. No other node may hold any of it.
@@ -537,6 +545,8 @@ class Store(Parted):
         self._digests, other._digests = other._digests, self._digests
         for store in both:
             store.exchanges += 1
+            if store._missing is not None:
+                store._missing.discard_if(store.contains)
             store._joint_digests.clear()
             if store.operation_log:
                 store.operation_log.clear()
@@ -549,10 +559,14 @@ class Store(Parted):
 
     # Copies
 
-    def blank(self) -> Store:
-        """Return an empty store for drafts of changes to this one, at the same time."""
-        store = Store(self.name, origin=0, rng=self._rng)
-        store.advance(self.now_ms)
+    def blank(self, now_ms: int) -> Store:
+        """Return an empty store for drafts of changes to this one.
+
+        Its time is ``now_ms``, since that of the last log entry may be long ago. It stops short of this store's next deadline:
+        only the log expires keys.
+        """
+        store = Store(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
+        store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 
     def freeze(self) -> Frozen:
@@ -564,6 +578,7 @@ class Store(Parted):
         """Hold what another store holds, which is given up for it."""
         self.table.adopt(other.table)
         self._due = other._due
+        self._invalidate_marks()
 
     def load(self, key: bytes, value: Any, deadline: int) -> None:
         """Put a record of a frozen copy into a store that is being filled; it has no stamp of its own."""
@@ -572,6 +587,12 @@ class Store(Parted):
             self._watch_parts(key, value)
 
     # Inside
+
+    def _invalidate_marks(self) -> None:
+        """Change the mark of every key: writes may have happened that this store has not seen."""
+        self.exchanges += 1
+        if self._missing is not None:
+            self._missing.discard_if(lambda key: True)
 
     def _empty(self) -> None:
         self.table.empty()

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterator, Sequence
 
+    from hypercache.store.missing_keys import MissingKeys
+
     Row = tuple[bytes, Any, int, int]
 
 ORIGIN_BITS: Final = 64
@@ -137,6 +139,7 @@ class Table:
         self.alone = self.direct = self.guarded = self.logged = False
         self.hits = self.misses = self.expired = self.evicted = 0
         self.policy, self.samples, self.limit = 0, 5, 0
+        self._missing: MissingKeys | None = None
         self._origin = origin
         self._random = rng
         self._slots: defaultdict[int, dict[bytes, tuple[Any, int, int]]] = defaultdict(dict)
@@ -145,6 +148,10 @@ class Table:
         self._all, self._expiring = Pool(self._random), Pool(self._random)
         # The soonest first; what is no longer its key's deadline counts for nothing.
         self._deadlines: list[tuple[int, bytes]] = []
+
+    def report_writes(self, missing: MissingKeys) -> None:
+        """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
+        self._missing = missing
 
     # Time and stamps
 
@@ -209,6 +216,8 @@ class Table:
     def put(self, key: bytes, value: Any, deadline: int, stamp: int) -> bool:
         """Set a record; return whether the key is new."""
         slot = slot_of(key)
+        if self._missing is not None and self._missing.slots[slot]:
+            self._missing.discard(key)
         new = key not in self._uses
         if new:
             self._uses[key] = Use(self.now_ms)

@@ -8,9 +8,9 @@ import pytest
 
 from hypercache.limits import SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.raft_stores.batches import batch_entry, encode_unit
-from hypercache.resp.replies import NIL2, OK, bulk, integer
+from hypercache.resp.replies import NIL2, OK, bulk, bulks, integer
 from tests.raft_stores.raft_log import RaftNode
-from tests.resp.exchange import request
+from tests.resp.exchange import NOW_MS, request
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -154,3 +154,49 @@ def test_what_reaches_beyond_the_keys_of_a_script_is_refused(script: str) -> Non
     node.run("RPUSH", "l", 2, 1)
     assert b" is not allowed from script" in (refusal := node.run("EVAL", script, 0)) or b" does not see what " in refusal
     assert node.run("EVAL", "return #redis.call('keys', '*')", 0) in (integer(2), integer(3))
+
+
+def test_ttl_in_a_transaction_counts_from_the_time_of_the_entry() -> None:
+    node = started(others=1)
+    node.run("SET", "k", 1, "EX", 99)
+    node.client.now_ms += 9000
+    assert node.raw(request("MULTI") + request("TTL", "k") + request("EXEC")).endswith(b"*1\r\n:90\r\n")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "entry"), [("5-1 minute *", "5-1"), ("5-* minute *", "5-0"), ("MAXLEN ~ 9 * minute *", f"{NOW_MS + 9000}-0")]
+)
+def test_xadd_in_a_script_gets_its_id_at_the_current_time_and_keeps_its_fields(arguments: str, entry: str) -> None:
+    node = started(others=1)
+    node.client.now_ms += 9000
+    assert node.run("EVAL", "return redis.call('xadd', 'k', unpack(ARGV))", 0, *arguments.split()) == bulk(entry.encode())
+    assert node.run("XRANGE", "k", "-", "+") == b"*1\r\n*2\r\n" + bulk(entry.encode()) + bulks([b"minute", b"*"])
+
+
+def test_a_script_reads_back_the_ttl_that_it_has_set_in_an_idle_store() -> None:
+    node = started()
+    node.client.now_ms += 60_000
+    assert node.run("EVAL", "redis.call('set', 'k', 1, 'ex', 99) return redis.call('ttl', 'k')", 0) == integer(99)
+
+
+def test_a_script_claims_only_the_entries_that_it_was_told_of() -> None:
+    node = started(others=1)
+    for line in ("XADD k 1-1 f v", "XGROUP CREATE k g 0", "XREADGROUP GROUP g first STREAMS k >"):
+        node.run(*line.split())
+
+    def pass_time() -> None:
+        node.client.now_ms += 9000
+
+    interfere(node, pass_time)
+    assert node.run("EVAL", "return #redis.call('xclaim', 'k', 'g', 'second', 5000, '1-1', 'LASTID', '3-3')", 0) == integer(0)
+    assert b"first" in node.run("XPENDING", "k", "g")
+
+
+@pytest.mark.parametrize("call", ["'select', 1", "'swapdb', 0, 1"])
+def test_a_script_cannot_reach_other_stores(call: str) -> None:
+    assert b"not allowed from script" in started().run("EVAL", f"return redis.call({call})", 0)
+
+
+def test_a_key_may_be_named_like_an_option() -> None:
+    node = started()
+    assert node.run("EVAL", "redis.call('set', 'k', 1) return redis.call('copy', 'k', 'db')", 0) == integer(1)

@@ -70,6 +70,9 @@ cdef class Table:
     cdef object deleted
     # Of those: asking Python for their count was a tenth of a write of a new key.
     cdef dict deleted_by_slot
+    # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
+    cdef object missing
+    cdef bytearray missing_slots
     cdef public bint alone, direct, guarded, logged, counts_uses
     # How many frozen copies are being read: meanwhile nothing changes in place.
     cdef public int copies
@@ -100,6 +103,10 @@ cdef class Table:
     @tombstones.setter
     def tombstones(self, tombstones):
         self.deleted, self.deleted_by_slot = tombstones, tombstones.by_slot
+
+    def report_writes(self, missing):
+        """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
+        self.missing, self.missing_slots = missing, missing.slots
 
     # Time and stamps
 
@@ -736,6 +743,8 @@ cdef class Table:
         cdef uint32_t stamp_of_use
         if size > KEY_MAX_BYTES or length >= PACKED:
             raise OverflowError("a key or a value is too long")
+        if self.missing_slots is not None and PyByteArray_AS_STRING(self.missing_slots)[slot]:
+            self.missing.discard(PyBytes_FromStringAndSize(key, size))
         if self.old:
             restore(self, slot)
         if not walk(&self.root, slot, hashed, True, &path, &used):

@@ -20,26 +20,31 @@ MISCONF: Final = "MISCONF the log of the stores cannot be written, the disk is f
 class LogGuard:
     """Holds the replies to a store's writes until they are on disk (`hypercache.resp.contracts.Guard`)."""
 
-    __slots__ = ("_floor", "_log", "_store", "_stores")
+    __slots__ = ("_floors", "_log", "_store", "_stores")
 
     def __init__(self, log: StoreLog, stores: Callable[[], Iterable[Store]], store: Store) -> None:
         self._log = log
         self._stores = stores
         self._store = store
-        self._floor = store.floor
+        self._floors = self._sum_of_floors()
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
         """Hold the replies of a batch that has just run, if it includes a write and some change is not yet durable."""
-        store = self._store
-        # Writes to quorum stores wait for a majority's disks instead. A flush changes no key, so check the floor.
-        changed = store.level != QUORUM and (store.dirty or store.floor != self._floor or self._log.unwritten or self._log.full)
-        if not changed and not any(each.dirty and each.level != QUORUM for each in self._stores()):
-            return False
         if not any("write" in entry.flags for entry in entries):
             return False
-        self._floor = store.floor
+        store = self._store
+        # Writes to quorum stores wait for a majority's disks instead.
+        changed = store.level != QUORUM and (store.dirty or self._log.unwritten or self._log.full)
+        if not changed and not any(each.dirty and each.level != QUORUM for each in self._stores()):
+            # A flush changes no key, and a transaction or a script may have flushed another store.
+            floors, self._floors = self._floors, self._sum_of_floors()
+            if floors == self._floors:
+                return False
         self._log.wait(done)
         return True
+
+    def _sum_of_floors(self) -> int:
+        return sum(store.floor for store in self._stores() if store.level != QUORUM)
 
 
 class FullDisk:

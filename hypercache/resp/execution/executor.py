@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from hypercache.resp.commands.server.transactions import AT_ONCE
+from hypercache.resp.execution.batch import batch
 from hypercache.resp.execution.call import INTERNAL_ERROR, INTERNAL_ERROR_LINE, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.pause import is_paused
@@ -312,7 +313,7 @@ class Executor:
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Say whether a command's reply may come later, whichever node has its keys."""
-        if entry.runs_script and self._session.store.log is not None:
+        if self._session.store.log is not None and (entry.runs_script or entry.name == batch.name):
             return True
         return entry.answers_later or ((entry.takes_time or entry.deletes) and self._run_later(entry, request) is not None)
 

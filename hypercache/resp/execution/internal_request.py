@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from hypercache.levels import QUORUM
 from hypercache.resp.execution.call import OUT_OF_MEMORY, ComesLaterError, call
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import error
@@ -12,6 +13,7 @@ from hypercache.resp.replies import error
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
@@ -26,20 +28,34 @@ def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
     if session.server.write_refusal and "write" in entry.flags:
         return error(session.server.write_refusal)
     session.asked = request
-    reply = call(session, entry, request)
+    return finish_call(session, call(session, entry, request))
+
+
+def finish_call(session: Session, reply: bytes | None) -> bytes:
+    """Serve the clients that a command has unblocked, and return its reply. Raises ComesLaterError if it has none yet."""
     if reply is None:
         start, session.later = session.later, None
-        assert start is not None, f"{entry.name} answers, now or later"
+        assert start is not None, "a command answers, now or later"
         raise ComesLaterError(start)
+    waiting = session.server.waiting
+    if waiting is not None and waiting.pending:
+        # Blocked clients come before the next command of a pipeline.
+        waiting.serve()
     return reply
 
 
+def needs_declared_keys(store: StoreLike) -> bool:
+    """Return True if keys are fetched before a command runs, or its reply waits for their replicas.
+
+    Waiting for the local disk needs no keys: it covers every change.
+    """
+    return store.level == QUORUM or store.source is not None
+
+
 def runs_at_once(session: Session) -> bool:
-    """Say whether commands on the selected store run here, whatever their keys, and are answered at once."""
-    if session.clustered:
-        return False
+    """Say whether commands on the selected store run here and now, whatever their keys. Replies may still wait for the disk."""
     store, router = session.store, session.server.router
-    if store.log is not None or store.guard is not None or store.source is not None or store.pressure is not None:
+    if session.clustered or store.log is not None or needs_declared_keys(store):
         return False
     return router is None or (not router.relays and router.owned(store) is None)
 

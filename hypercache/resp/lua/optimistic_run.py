@@ -11,9 +11,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import SCRIPT_ATTEMPTS_MAX_COUNT
-from hypercache.resp.execution.batch import batch_request
+from hypercache.resp.commands.streams.entries import xadd_options
+from hypercache.resp.execution.batch import batch_request, have_changed
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.execution.run_at import at_moment
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import error, null_array
 from hypercache.resp.reply_scanner import elements, text_of
@@ -32,24 +34,22 @@ if TYPE_CHECKING:
 _CHANGING: Final = "TRYAGAIN the keys of the script change all the time"
 _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this store: call it before the first write"
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
-_FURTHER: Final = {"move": (), "copy": (b"DB",), "sort": (b"BY", b"GET"), "sort_ro": (b"BY", b"GET")}
-"""The commands that use other keys than they name, or those of other stores, and the options with which they do."""
 
 
 class Draft:
     """What commands would make of a store. The store itself stays as it is."""
 
-    def __init__(self, base: StoreLike, marks: Mapping[bytes, bytes]) -> None:
+    def __init__(self, base: StoreLike, watched: Iterable[bytes], now_ms: int) -> None:
         self._base = base
-        self._changed = base.blank()
+        self._changed = base.blank(now_ms)
         self._copied: set[bytes] = set()
-        self.marks = {**marks}  # by key, what it was like when it was looked at first
+        self.marks = {key: base.content_mark(key) for key in watched}  # by key, what it was like when it was looked at first
         self.writes: list[list[bytes]] = []  # what is to be done to the store
 
     @property
     def is_current(self) -> bool:
         """Whether all that was looked at is still the same."""
-        return all(self._base.mark(key) == mark for key, mark in self.marks.items())
+        return all(self._base.content_mark(key) == mark for key, mark in self.marks.items())
 
     def call(self, session: Session, entry: Command, request: list[bytes]) -> bytes | None:
         """Run a command, on copies of the keys that are changed."""
@@ -59,7 +59,7 @@ class Draft:
         keys = [request[at] for at in key_places(entry, request)]
         for key in keys:
             if key not in self.marks:
-                self.marks[key] = self._base.mark(key)
+                self.marks[key] = self._base.content_mark(key)
         writes, log = "write" in entry.flags, self._base.log
         refusal = log.refuses(entry, request) if writes and log is not None else None
         if refusal is not None:
@@ -78,7 +78,7 @@ class Draft:
         self._changed.dirty = {}
         reply = call(session, entry, request)
         if self._changed.dirty and reply is not None:
-            self.writes.append(_settled(entry, request, reply))
+            self.writes.append(_settled(session, entry, request, reply))
         return reply
 
     def _copy(self, keys: Iterable[bytes]) -> None:
@@ -91,18 +91,23 @@ class Draft:
 
 
 def _reaches_further(entry: Command, request: list[bytes]) -> bool:
-    options = _FURTHER.get(entry.name)
-    return options is not None and (not options or any(each.upper() in options for each in request[2:]))
+    """Return True if a command uses keys that it does not name, or another store."""
+    if entry.name == "copy":
+        return b"DB" in map(bytes.upper, request[3:])
+    return entry.name in ("move", "swapdb") or (entry.reaches is not None and bool(entry.reaches(request)))
 
 
-def _settled(entry: Command, request: list[bytes], reply: bytes) -> list[bytes]:
+def _settled(session: Session, entry: Command, request: list[bytes], reply: bytes) -> list[bytes]:
     """Return a write without what it leaves to luck, or to the time."""
     if entry.name == "spop":
         members = [text_of(each) for each in elements(reply)] if len(request) > 2 else [text_of(reply)]
         return [b"SREM", request[1], *members]
     if entry.name == "xadd":
-        at = request.index(b"*", 2) if b"*" in request[2:] else 0
-        return [*request[:at], text_of(reply), *request[at + 1 :]] if at else request
+        _, _, at = xadd_options(request)
+        return [*request[:at], text_of(reply), *request[at + 1 :]]
+    if entry.name in ("xclaim", "xautoclaim"):
+        # More entries may be idle for long enough when the log applies it.
+        return at_moment(session, request)
     return request
 
 
@@ -188,10 +193,11 @@ class Attempts:
         if fault is not None:
             self._done(error(fault))
             return
-        session, draft = self._session, Draft(self._store, self._watched)
-        if not draft.is_current:
+        session = self._session
+        if have_changed(self._store, self._watched):
             self._done(null_array(session.resp))
             return
+        draft = Draft(self._store, self._watched, session.keyspace.now_ms)
         own = Session(0, session.keyspace, session.server, session.last_ms)
         own.store, own.resp, own.draft, own.last_ms = self._store, session.resp, draft, session.last_ms
         own.account, own.authenticated, own.address = session.account, True, session.address

@@ -5,7 +5,7 @@ A script's commands act directly on the store, one after the other, with nothing
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -15,6 +15,7 @@ from hypercache.limits import BUSY_SECONDS, LIBRARY_LOAD_SECONDS, MIB, SCRIPT_ME
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
+from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.execution.pause import HEARD_ELSEWHERE
 from hypercache.resp.lua.cache import Functions, Script, Scripts
 from hypercache.resp.lua.optimistic_run import Attempts, Draft, Turns
@@ -132,12 +133,23 @@ class Scripting:
                 def work(own: Session) -> bytes:
                     return self.run(own, script, request, reads_only=reads_only) or b""
 
-                Attempts(session, {}, work, done).start(request[3 : 3 + int(request[2])])
+                self.attempt(session, {}, request[3 : 3 + int(request[2])], work, done)
 
             session.later = draft
             return None
         run = self._begun(session, script, request, reads_only=reads_only)
         return self._server.aside.run(session, lambda: self._perform(session, run))
+
+    def attempt(
+        self,
+        session: Session,
+        watched: Mapping[bytes, bytes],
+        keys: Iterable[bytes],
+        work: Callable[[Session], bytes],
+        done: Callable[[bytes], None],
+    ) -> None:
+        """Run work that calls scripts on a store of level raft, and commit its writes (`Attempts`)."""
+        Attempts(session, watched, work, done).start(keys)
 
     @property
     def running(self) -> Run | None:
@@ -214,7 +226,7 @@ class Scripting:
             owned,
             keys,
             slot_of(request[3]) if keys else -1,
-            store.guard is not None or store.source is not None,
+            needs_declared_keys(store),
             reads_only,
             is_full,
             session.draft,
@@ -277,6 +289,8 @@ class Scripting:
         if server.observed.monitors:
             server.observed.show(session, request)
         if run.draft is not None:
+            if entry.name == "select":
+                return _OTHER_STORE, b"refused"
             reply = run.draft.call(session, entry, request)
         elif entry.everywhere and run.owned is not None:
             reply = _of_own_slots(session, entry, request)
@@ -389,7 +403,7 @@ class Scripting:
 
 
 def _is_plain(store: StoreLike) -> bool:
-    return store.log is None and store.guard is None and store.source is None and store.pressure is None
+    return store.log is None and not needs_declared_keys(store)
 
 
 def _of_own_slots(session: Session, entry: Command, request: list[bytes]) -> bytes | None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, parse_int
+from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
 from hypercache.resp.table import Command, Needs, command
@@ -94,7 +95,7 @@ def _getter(name: str, since: str, summary: str, *, seconds: bool, relative: boo
         if not deadline:
             return MINUS_ONE
         # The time of a store of a log is that of its last entry, which may be long ago.
-        shown = max(0, deadline - max(store.now_ms, session.keyspace.now_ms)) if relative else deadline
+        shown = max(0, deadline - read_time(session)) if relative else deadline
         return integer((shown + 500) // 1000 if seconds else shown)
 
     declare = command(name, 2, "readonly fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, needs=Needs.KEY)

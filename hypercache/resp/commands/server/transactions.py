@@ -13,12 +13,10 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.limits import TRANSACTION_MAX_BYTES
-from hypercache.resp.execution.batch import batch_request, is_fit, marks_request
+from hypercache.resp.execution.batch import is_fit, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
-from hypercache.resp.execution.internal_request import runs_at_once, submit
-from hypercache.resp.execution.run_as import as_user
-from hypercache.resp.lua.optimistic_run import Attempts
-from hypercache.resp.placement import key_places
+from hypercache.resp.execution.internal_request import finish_call, runs_at_once, submit
+from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.resp.table import Command, command
@@ -26,6 +24,7 @@ from hypercache.resp.table import Command, command
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
 _GROUP: Final = "transactions"
@@ -133,18 +132,13 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
     if transaction.has("denyoom") and not session.keyspace.make_room(session.store):
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
     queued = transaction.queued
-    calls_scripts = any(entry.runs_script for entry, _ in queued)
     if runs_at_once(session) and all(store.log is None for store, _ in watched):
-        if any(store.mark(key) != mark for (store, key), mark in watched.items()):
-            return null_array(session.resp)
-
-        def run() -> bytes:
-            replies = [_run(session, entry, request) for entry, request in queued]
-            if session.tracking is not None:
-                session.tracking.ran()
-            return array(replies)
-
-        return session.server.aside.run(session, run) if calls_scripts else run()
+        run = partial(_run_all, session, queued, watched)
+        write = next((each for each in queued if "write" in each[0].flags), None)
+        if write is None or session.store.guard is None:
+            return run()
+        session.later = partial(_run_durably, session, *write, run)
+        return None
     if any(store is not session.store for store, _ in watched):
         raise CommandError("ERR keys of another store are watched")
     _check(session, queued)
@@ -152,6 +146,31 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
         return array([_run(session, entry, request) for entry, request in queued])
     session.later = lambda done: _run_elsewhere(session, queued, {key: mark for (_, key), mark in watched.items()}, done)
     return None
+
+
+def _run_all(
+    session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[tuple[StoreLike, bytes], bytes]
+) -> bytes | None:
+    """Run a transaction here. Returns None if a script is suspended: the reply then comes by `Session.later`."""
+    if any(store.mark(key) != mark for (store, key), mark in watched.items()):
+        return null_array(session.resp)
+
+    def run() -> bytes:
+        replies = [_run(session, entry, request) for entry, request in queued]
+        if session.tracking is not None:
+            session.tracking.ran()
+        return array(replies)
+
+    return session.server.aside.run(session, run) if any(entry.runs_script for entry, _ in queued) else run()
+
+
+def _run_durably(
+    session: Session, write: Command, request: list[bytes], run: Callable[[], bytes | None], done: Callable[[bytes], None]
+) -> None:
+    """Run a transaction here and treat it like one of its writes: refuse it on a full disk, and reply after the fsync."""
+    replies = run_here(session.store, [write], [request], lambda *_: finish_call(session, run()), lambda late: done(late[0]))
+    if replies is not None:
+        done(replies[0])
 
 
 def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
@@ -183,7 +202,7 @@ def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> N
     """Raise CommandError if a queued command spans several slots, chooses another store, or does not fit the store's log."""
     log = session.store.log
     for entry, request in queued:
-        if entry.name == "select" or not (entry.touches_session or entry.runs_script or is_fit(session, entry)):
+        if entry.name == "select" or not (entry.touches_session or is_fit(session, entry)):
             raise CommandError("EXECABORT Transaction discarded because of: " + _UNFIT.format(name=entry.name).removeprefix("ERR "))
         refusal = log.refuses(entry, request) if log is not None and not (entry.touches_session or entry.runs_script) else None
         if refusal is not None:
@@ -196,7 +215,6 @@ def _run_elsewhere(
     """Have the commands on data run as one, then the others here."""
     refusals = ["" if entry.touches_session else _refusal(session, entry, request) for entry, request in queued]
     data = [each for each, refusal in zip(queued, refusals, strict=True) if not (each[0].touches_session or refusal)]
-    keys = [request[at] for entry, request in data for at in key_places(entry, request)]
 
     def answered(reply: bytes) -> None:
         if not reply.startswith(b"*") or reply == null_array(2):
@@ -213,12 +231,4 @@ def _run_elsewhere(
 
     for entry, _ in data:
         entry.calls += 1
-    if session.store.log is None or not any(entry.runs_script for entry, _ in data):
-        submit(session, batch_request(watched, keys, [as_user(session, *each) for each in data]), answered)
-        return
-
-    def work(own: Session) -> bytes:
-        assert own.draft is not None, "it is for a store that a log changes"
-        return array([own.draft.call(own, entry, request) or b"" for entry, request in data])
-
-    Attempts(session, watched, work, answered).start(keys)
+    run_batch(session, watched, data, answered)

@@ -81,9 +81,8 @@ class Trim(msgspec.Struct):
         return value.trim(self.most, self.lowest, whole_nodes=self.inexact, limit=limit)
 
 
-@stream_command("xadd", -5, "write denyoom fast", "Appends a new message to a stream.", access="RW update")
-def xadd(session: Session, args: list[bytes]) -> bytes:
-    """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
+def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
+    """Parse the options of XADD. Return the trimming, whether a missing stream is created, and the index of the id."""
     trim, creates = Trim(), True
     at = 2
     while at < len(args) and args[at] != b"*":
@@ -94,6 +93,13 @@ def xadd(session: Session, args: list[bytes]) -> bytes:
             creates = False
             behind += 1
         at = behind
+    return trim, creates, at
+
+
+@stream_command("xadd", -5, "write denyoom fast", "Appends a new message to a stream.", access="RW update")
+def xadd(session: Session, args: list[bytes]) -> bytes:
+    """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
+    trim, creates, at = xadd_options(args)
     if at == len(args):
         trim.check()
         raise CommandError("ERR wrong number of arguments for 'xadd' command")

@@ -8,7 +8,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.entries import stream_command
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
-from hypercache.resp.execution.run_at import at_moment
+from hypercache.resp.execution.run_at import at_moment, read_time
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.typed import changed, look_up, own
@@ -206,7 +206,7 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
             return EMPTY_ARRAY
         pending = consumer.pending
     found: list[bytes] = []
-    now_ms = session.store.now_ms
+    now_ms = read_time(session)
     for entry in pending.within(first, last) if count else ():
         each = pending[entry]
         if idle_ms and now_ms - each.time_ms < idle_ms:

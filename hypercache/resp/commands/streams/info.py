@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, entry_reply, id_text
+from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.replies import array, bulk, described, integer, nil
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.typed import look_up
@@ -42,7 +43,7 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     if group is None:
         shown = [text.decode("utf-8", "surrogateescape") for text in (args[3], args[2])]
         raise CommandError(f"NOGROUP No such consumer group '{shown[0]}' for key name '{shown[1]}'")
-    now_ms = session.store.now_ms
+    now_ms = read_time(session)
     return array(
         [
             described(

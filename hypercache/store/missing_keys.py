@@ -1,0 +1,62 @@
+"""Tokens for watched keys that do not exist.
+
+A missing key has no stamp, so WATCH gets a token instead. A write of the key revokes the token: EXEC then sees a change even if the
+key has been deleted again. Clients of all nodes share the tokens and do not release them. At the limit the oldest token is revoked,
+which aborts the transactions that depend on it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from typing import TYPE_CHECKING, Final
+
+from hypercache.limits import WATCHED_MISSING_MAX_BYTES
+from hypercache.slots import SLOTS, slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_ENTRY_BYTES: Final = 256
+"""Approximate memory of an entry, excluding the key."""
+
+
+class MissingKeys:
+    """The tokens of one store. Its table calls `discard` for each write (`Table.report_writes`)."""
+
+    def __init__(self) -> None:
+        self.slots = bytearray(SLOTS)  # 1 for each slot with a token, so that writes to other slots skip the lookup
+        self._counts: Counter[int] = Counter()
+        self._tokens: OrderedDict[bytes, bytes] = OrderedDict()
+        self._used_bytes = 0
+        self._issued = 0
+
+    def token(self, key: bytes, stamp: int) -> bytes:
+        """Return the token of a missing key. ``stamp``, the store's latest, makes it unique across nodes and restarts."""
+        token = self._tokens.get(key)
+        if token is not None:
+            self._tokens.move_to_end(key)
+            return token
+        self._used_bytes += len(key) + _ENTRY_BYTES
+        while self._used_bytes > WATCHED_MISSING_MAX_BYTES and self._tokens:
+            self.discard(next(iter(self._tokens)))
+        slot = slot_of(key)
+        self._counts[slot] += 1
+        self.slots[slot] = 1
+        self._issued += 1
+        token = self._tokens[key] = b"missing %d %d" % (stamp, self._issued)
+        return token
+
+    def discard(self, key: bytes) -> None:
+        """Revoke the token of a key, if it has one."""
+        if self._tokens.pop(key, None) is not None:
+            self._used_bytes -= len(key) + _ENTRY_BYTES
+            slot = slot_of(key)
+            self._counts[slot] -= 1
+            if not self._counts[slot]:
+                del self._counts[slot]
+                self.slots[slot] = 0
+
+    def discard_if(self, condition: Callable[[bytes], bool]) -> None:
+        """Revoke the tokens of all keys that meet a condition."""
+        for key in [key for key in self._tokens if condition(key)]:
+            self.discard(key)
