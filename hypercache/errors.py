@@ -103,6 +103,10 @@ class BusyError(RequestError):
     """A bound was reached: too much waits already, and nothing was sent."""
 
 
+class TransferringError(BusyError):
+    """The leader is handing over its leadership; its successor takes the proposal."""
+
+
 class UnreachableError(RequestError):
     """No server could be reached, or none of those that could be would do it yet: nothing was done, and it may be asked again."""
 

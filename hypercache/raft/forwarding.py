@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import BusyError
+from hypercache.errors import BusyError, TransferringError
 from hypercache.raft.leader import Leader
 from hypercache.raft.reads import NOT_LEADER, Read, refuse_read
 from hypercache.raft.ready import ReadState
@@ -24,6 +24,9 @@ def on_propose(raft: Raft, sender: int, message: Propose, exchange: int) -> None
         try:
             index = raft.role.propose(message.client_id, message.sequence, message.lowest_unanswered, message.data)
             status, code = Status.SUCCESS, 0
+        except TransferringError:
+            # As from a node that does not lead: the proposer tries again, soon with the next leader.
+            pass
         except BusyError:
             status, code = Status.RETRY_LATER, _BUSY
     answer = ProposeResponse(status, code, message.client_id, message.sequence, raft.term, index, raft.leader)

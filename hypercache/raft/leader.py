@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import BusyError, ConfigurationChangeError, NotLeaderError, RaftError
+from hypercache.errors import BusyError, ConfigurationChangeError, NotLeaderError, RaftError, TransferringError
 from hypercache.raft.log import ENTRY_OVERHEAD_BYTES, EntryType
 from hypercache.raft.progress import Progress, ProgressState
 from hypercache.raft.quorum import joint_value
@@ -89,7 +89,7 @@ class Leader:
         raft = self._raft
         log = raft.log
         if self._transferee:
-            raise BusyError("the leadership is being handed over")
+            raise TransferringError("the leadership is being handed over")
         uncommitted = log.bytes_between(log.committed, log.last_index)
         if uncommitted and uncommitted + len(data) + ENTRY_OVERHEAD_BYTES > raft.options.uncommitted_max_bytes:
             raise BusyError("too much is not yet committed")

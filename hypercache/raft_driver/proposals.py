@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from twisted.internet.defer import Deferred, fail
 
-from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError
+from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, TransferringError
 from hypercache.limits import RAFT_PROPOSALS_MAX_BYTES, RAFT_PROPOSALS_MAX_COUNT
 from hypercache.raft.sessions import sequence_of
 from hypercache.wire.codes import Status
@@ -135,5 +135,8 @@ class Proposals:
             raft.propose(data, client_id=raft.node_id, sequence=proposal.sequence, lowest_unanswered=lowest)
         except NotLeaderError:
             # Nobody leads; it is sent as soon as somebody does.
+            return
+        except TransferringError:
+            proposal.resend = self._ticks + 1
             return
         proposal.copies += 1

@@ -79,6 +79,27 @@ def test_a_proposal_is_sent_to_the_next_leader_and_applied_once() -> None:
     assert [member.machine.notes for member in group.members.values()] == [[b"once"]] * 3
 
 
+@pytest.mark.parametrize("proposer", [1, 2, 3])
+def test_a_proposal_during_a_leader_transfer_goes_to_the_next_leader(proposer: int) -> None:
+    group = Group(3)
+    group.elect(1)
+    group[1].driver.transfer(2)
+    answer = group[proposer].driver.propose(b"once")
+    group.until(lambda: answer.called)
+    assert outcome(answer) == b"1"
+    assert group.leader.node_id == 2
+
+
+def test_a_proposal_outlasts_a_leader_transfer_that_fails() -> None:
+    group = Group(3)
+    group.elect(1)
+    group.cut.add(2)
+    group[1].driver.transfer(2)
+    answers = [group[proposer].driver.propose(b"once") for proposer in (1, 3)]
+    group.until(lambda: all(answer.called for answer in answers))
+    assert sorted(map(outcome, answers)) == [b"1", b"2"]
+
+
 def test_a_copy_that_is_in_the_log_twice_is_applied_once_and_answered_the_same() -> None:
     group = Group(3)
     leader = group.elect(1)
