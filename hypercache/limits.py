@@ -136,6 +136,9 @@ COMPRESSION_WINDOW_MAX_BYTES: Final = 8 * MIB
 INFLATED_BATCH_BYTES: Final = 1 * MIB
 RATE_BURST_COUNT: Final = 10_000
 JOIN_TIMEOUT_SECONDS: Final = 5.0
+# A node with a configured cluster id listens this long for members before it founds the cluster. It is below
+# FORWARD_TIMEOUT_SECONDS, so that a command that arrives meanwhile succeeds.
+FOUNDING_WAIT_SECONDS: Final = 4.0
 HEARTBEAT_INTERVAL_SECONDS: Final = 0.5
 # A node rests when nothing has happened for so long. It then wakes up once in so many seconds, and sends a member that it hears
 # anyway one heartbeat in so many, which tells its clock.
@@ -234,6 +237,12 @@ QUORUM_KEYS_MAX_COUNT: Final = 100_000
 QUORUM_WAITERS_MAX_COUNT: Final = 65_536
 TAKEOVER_RETRY_SECONDS: Final = 0.5
 QUORUM_TICK_SECONDS: Final = 0.1
+# Before a planned change of primaries: how long pending writes may take to finish, and how long new commands are held back.
+QUORUM_DRAIN_SECONDS: Final = 0.5
+QUORUM_DRAIN_POLL_SECONDS: Final = 0.001
+QUORUM_PAUSE_SECONDS: Final = 1.5
+# A replica stops waiting to catch up with a slot whose takeover has lasted for so many leases.
+QUORUM_STUCK_LEASES_COUNT: Final = 4
 # For so long all nodes must have been there before the first old deletion is forgotten.
 QUORUM_WHOLE_SECONDS: Final = 600.0
 # Slots that are compared in one request; records that are written or told in one; such requests to one replica that are unanswered.
@@ -475,6 +484,11 @@ RAFT_RESIGN_SECONDS: Final = 1.0
 STARTS_KNOWN_SECONDS: Final = 5.0
 # How long a node that stops waits for others to serve what it served.
 PARTING_SECONDS: Final = 2.0
+# A stopping node with the last complete copy of a slot waits this long for other replicas to catch up, and this long for one of
+# them to connect.
+LAST_COPY_WAIT_SECONDS: Final = 60.0
+LAST_COPY_ABSENT_SECONDS: Final = 5.0
+LAST_COPY_POLL_SECONDS: Final = 0.05
 RAFT_PROPOSALS_MAX_COUNT: Final = RAFT_SESSION_ANSWERS_MAX_COUNT // 2
 RAFT_PROPOSALS_MAX_BYTES: Final = 64 * MIB
 RAFT_VALUE_MAX_BYTES: Final = 8 * MIB
@@ -527,6 +541,15 @@ START_WATCHED_SECONDS: Final = 10.0
 LOOP_FAILURES_MAX_COUNT: Final = 10
 # The process then has this long for an orderly stop.
 FAILED_STOP_SECONDS: Final = 30.0
+# Start-up ends without readiness after this long without progress: if no other node has answered, if there is no leader, and
+# otherwise. The last limit exceeds RAFT_OUT_AFTER_SECONDS, because a new node gets no slots until a dead one is out.
+READY_ALONE_SECONDS: Final = 3.0
+READY_NO_LEADER_SECONDS: Final = 10.0
+READY_STALLED_SECONDS: Final = 90.0
+READY_POLL_SECONDS: Final = 0.02
+READY_REPORT_SECONDS: Final = 10.0
 DRAIN_SECONDS: Final = 10.0
+# A node that leaves the cluster stays a member for at most this long after it gave up its slots, to answer its clients.
+LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
 # Who reads nothing for so long of what waits for it is not waited for.
 DRAIN_STALL_SECONDS: Final = 1.0

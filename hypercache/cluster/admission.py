@@ -51,6 +51,11 @@ class Admission:
         # Who waits for a node to be gone.
         self._leaving: dict[int, list[Deferred[NodeLeaveResponse]]] = {}
 
+    @property
+    def state(self) -> ControlState:
+        """The committed state, as far as this node has applied it."""
+        return self._plane.state
+
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Whether the node behind a link, which asks to be a member, is one and holds what it held."""
         member = self._plane.state.members.get(node_id)
@@ -107,8 +112,12 @@ class Admission:
     def settle(self, state: ControlState) -> None:
         """Answer those who wait for nodes that are gone by now."""
         for node_id in [each for each in self._leaving if each not in state.members]:
-            for done in self._leaving.pop(node_id):
-                done.callback(NodeLeaveResponse(Status.SUCCESS, 0))
+            self.confirm_leave(node_id)
+
+    def confirm_leave(self, node_id: int) -> None:
+        """Answer those who wait for a node to leave."""
+        for done in self._leaving.pop(node_id, ()):
+            done.callback(NodeLeaveResponse(Status.SUCCESS, 0))
 
     def accounts(self, links: Iterable[PeerLink]) -> list[AddMember]:
         """Return what members say of themselves over their links; it is proven."""

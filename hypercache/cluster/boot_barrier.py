@@ -36,12 +36,12 @@ class Starts:
     def known(self) -> Deferred[None]:
         """Fire once all are known, or after a while if this node's own is. Fails with a NotLeaderError if that is not."""
         done: Deferred[None] = Deferred()
-        self._waiting[done] = self._clock.callLater(0 if self._all_known() else STARTS_KNOWN_SECONDS, self._end, done)
+        self._waiting[done] = self._clock.callLater(0 if self.all_known() else STARTS_KNOWN_SECONDS, self._end, done)
         return done
 
     def changed(self) -> None:
         """Take note that the members are others."""
-        if self._waiting and self._all_known():
+        if self._waiting and self.all_known():
             for call in self._waiting.values():
                 call.reset(0)
 
@@ -63,7 +63,8 @@ class Starts:
         own = self._state().members.get(self._identity.node_id)
         return own is not None and own.boot == self._identity.boot
 
-    def _all_known(self) -> bool:
+    def all_known(self) -> bool:
+        """Return whether the log has the current start of this node and of every linked member."""
         members = self._state().members
         return self._own_known() and all(
             members[link.node_id].boot >= link.boot for link in self._links() if link.node_id in members

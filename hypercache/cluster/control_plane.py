@@ -15,18 +15,19 @@ from hypercache.cluster.admission import Admission
 from hypercache.cluster.boot_barrier import Starts
 from hypercache.cluster.failure_detector import Detector
 from hypercache.cluster.handlers import leave_handler, plan_handler
+from hypercache.cluster.history import founding_wait
 from hypercache.cluster.leader_log import LeaderLog
 from hypercache.cluster.plan_reports import nothing_gained
 from hypercache.cluster.raft_stats import group_status
-from hypercache.cluster.reconciler import Reconciler, holds_nothing, suspects_nobody
+from hypercache.cluster.reconciler import Reconciler, at_once, holds_nothing, suspects_nobody
 from hypercache.cluster.recovered_users import last_users
 from hypercache.cluster.state_push import StateTelling
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.report import GroupStatus, status_report
-from hypercache.cluster_state.state import shown_node
+from hypercache.cluster_state.state import MemberState, shown_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
-from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
+from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
 from hypercache.net.peers.handlers import ToldHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.membership import Membership
     from hypercache.cluster.plan_reports import PlanFigures
+    from hypercache.cluster.reconciler import HandOver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
@@ -87,7 +89,12 @@ class ControlPlane:
         # Returns whether this start of the node holds all that the active ring gives it.
         self.is_in_sync: Callable[[], bool] = holds_nothing
         self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node may serve what others could serve
+        self.hand_over: HandOver = at_once  # see `Reconciler.hand_over`
+        # Closes this node's clients after their last replies; called when it leaves the cluster and has given up its slots.
+        self.drain_clients: Callable[[], Deferred[None]] = lambda: defer.succeed(None)
+        self._draining = self._drained = False
         self._stepping_back: Deferred[bool] | None = None
+        self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
         self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns how many slots each node holds by the active ring
         # Called with the members that this node suspects while it is cut off from the majority; with none at other times.
         self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
@@ -112,7 +119,12 @@ class ControlPlane:
         self.admission = Admission(self, settings.cluster.max_nodes)
         self._telling = StateTelling(lambda: self.state, self._member_links, clock)
         self.starts = Starts(identity, lambda: self.state, self._member_links, clock)
-        self._found_or_find()
+        # Fires when this node no longer waits to see whether it must found its cluster (`founding_wait`).
+        self.founding_decided: Deferred[None] = Deferred()
+        self._founding: Any = None
+        if not founding_wait(settings, identity):
+            self._found_or_find()
+            self.founding_decided.callback(None)
 
     def _found_or_find(self) -> None:
         """Belong to the cluster on the disk; found one where there is none and nobody is to be joined (consistency.md, rule 13)."""
@@ -175,9 +187,30 @@ class ControlPlane:
             self._take_part()
         else:
             membership.adopted = self._take_part
+        if not self.founding_decided.called:
+            seconds, cluster = founding_wait(self._settings, self._identity), self._identity.expected_cluster
+            _log.info("founding cluster {id} in {seconds:g} s unless one of its members connects", id=cluster, seconds=seconds)
+            self._founding = self._clock.callLater(seconds, self._found_now)
+            membership.found_member = self._end_founding_wait
+
+    def _found_now(self) -> None:
+        try:
+            self._found_or_find()
+            self._take_part()
+        except (HyperCacheError, OSError) as error:
+            self._failed(error)
+        self._end_founding_wait()
+
+    def _end_founding_wait(self) -> None:
+        timer, self._founding = self._founding, None
+        if timer is not None:
+            if timer.active():
+                timer.cancel()
+            self.founding_decided.callback(None)
 
     def stop(self) -> None:
         """Take part no more."""
+        self._end_founding_wait()
         self._telling.stop()
         self.starts.stop()
         if self._reconciler is not None:
@@ -219,9 +252,12 @@ class ControlPlane:
             interval=settings.cluster.heartbeat,
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
-        reconciler.is_in_sync = lambda: self.is_in_sync()
+        # Until the log has a member's restart, that member looks in sync, and this node may have compared with an empty copy.
+        reconciler.is_in_sync = lambda: self.starts.all_known() and self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
         reconciler.suspects_changed = self._suspects_changed
+        reconciler.is_drained = lambda: self._drained
+        reconciler.hand_over = lambda propose: self.hand_over(propose)
         consensus.changed = self._changed
         membership.agreement = self.admission
         consensus.start()
@@ -327,7 +363,7 @@ class ControlPlane:
         if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not others:
             done.callback(False)
             return done
-        done.addTimeout(RAFT_RESIGN_SECONDS, self._clock).addErrback(_not_in_time)
+        done.addTimeout(PARTING_SECONDS, self._clock).addErrback(_not_in_time)
         self._reconciler.speak()
         return done
 
@@ -385,6 +421,8 @@ class ControlPlane:
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
         if self._stepping_back is not None:
+            if self.stepped_back_in is None and not self.vouches:
+                self.stepped_back_in = state
             self._clock.callLater(0, self._stepped_back)
         membership.agreed(state, before.members.keys() - state.members.keys())
         self._changed()
@@ -393,6 +431,25 @@ class ControlPlane:
         own = self._identity.node_id
         if own in state.removed and own not in state.members:
             self.end_membership()
+        elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
+            self._drain()
+
+    def _drain(self) -> None:
+        """Close the clients while this node still has its links: commands that it has accepted need them."""
+
+        def begin() -> None:
+            # A client of this node that asked for the removal cannot wait for its end.
+            self.admission.confirm_leave(self._identity.node_id)
+            self.drain_clients().addCallback(drained)
+
+        def drained(_: None) -> None:
+            self._drained = True
+            self._changed()
+
+        if not self._draining:
+            self._draining = True
+            # Not inside the entry that is being applied.
+            self._clock.callLater(0, begin)
 
     def end_membership(self) -> None:
         """Take note that this node is no member any more."""

@@ -13,6 +13,7 @@ from hypercache.wire import Capability, NodeType
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
+    from hypercache.cluster_state.state import ControlState
     from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 
 CAPABILITIES: Final = (
@@ -27,6 +28,7 @@ CAPABILITIES: Final = (
     | Capability.ORDERED_SLOTS
     | Capability.JOINT_ANSWERS
     | Capability.SEALS
+    | Capability.DRAINING
 )
 """What every node of this release can do; compression and TLS are settings."""
 
@@ -66,6 +68,10 @@ def node_hash(node_id: int) -> int:
 
 class Agreement(Protocol):
     """What all members agree on; `hypercache.cluster.control_plane.ControlPlane` has it."""
+
+    @property
+    def state(self) -> ControlState:
+        """The committed state, as far as this node knows it."""
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Whether the node behind a link, which asks to be a member, is one and holds what it held."""

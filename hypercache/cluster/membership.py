@@ -15,6 +15,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster.connector import Joining, request_to_join
 from hypercache.cluster.duplicate_nodes import answer_second, are_two, meet_itself
+from hypercache.cluster.history import History
 from hypercache.cluster.members import Agreement, Member, NodeFacts, node_hash
 from hypercache.cluster_state.state import ControlState, shown_node
 from hypercache.errors import ConfigurationError
@@ -24,7 +25,6 @@ from hypercache.net.peers.handshake import speaks_ours
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
-    NONCE_BYTES,
     HashRingUpdate,
     Heartbeat,
     Hello,
@@ -66,6 +66,7 @@ class Membership:
         provider: Any,
         failure_delay: float = AUTH_FAILURE_DELAY_SECONDS,
         max_nodes: int = MAX_NODES_COUNT,
+        founds: bool = True,  # False if the control plane decides when a cluster is founded
     ) -> None:
         self.identity = identity
         self.facts = facts
@@ -80,7 +81,9 @@ class Membership:
         # Called at the start where members may hold what this node does not know of.
         self.expects_members: Callable[[], None] = lambda: None
         self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that agrees
+        self.found_member: Callable[[], None] = lambda: None  # called when this node finds the cluster it was about to found
         self.agreement: Agreement | None = None  # what the members agree on; None while this node has no part in that
+        self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}
         # Of the active ring, where there is an agreement.
         self._weights: dict[int, int] | None = None
@@ -91,7 +94,7 @@ class Membership:
         self._max_nodes = max_nodes  # how many members there may be, this one included
         if not identity.cluster_id and not self._joining.seeds and facts.node_type != NodeType.CACHE:
             raise ConfigurationError("only a cache node founds a cluster; give --join HOST:PORT of a member")
-        if not identity.cluster_id and not self._joining.seeds:
+        if founds and not identity.cluster_id and not self._joining.seeds:
             # Only a node that was told to join nobody founds a cluster (consistency.md, rule 13).
             identity.adopt_cluster(identity.expected_cluster or rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
@@ -148,7 +151,7 @@ class Membership:
             cluster_id=self.identity.cluster_id,
             node_type=NodeType(self.facts.node_type),
             clock=int(self.wall() * 1000) << 16,
-            nonce=self._rng.randbytes(NONCE_BYTES),
+            nonce=self._history().nonce(self._rng),
             max_frame=self.facts.max_frame,
             schema_hash=self.facts.schema_hash,
             key_id=key_id,
@@ -201,8 +204,12 @@ class Membership:
             self._joining.identified(meant.address, link.node_id)
         if link.node_id == self.identity.node_id:
             return meet_itself(self.identity, self.facts.cluster_address, link)
+        self.has_met_peer = True
         if meant is not None and meant.node_id not in (0, link.node_id):
             return f"node {link.node_id} is there, not {meant.node_id}"
+        refusal = self._compare_history(link)
+        if refusal is not None:
+            return refusal
         incumbent = self._members.get(link.node_id)
         if incumbent is None or incumbent.link is None or incumbent.link is link or self._replaces(link, incumbent.link):
             return None
@@ -348,6 +355,33 @@ class Membership:
             self._joining.renew(link)
 
     # Inside
+
+    def _history(self) -> History:
+        return History(self.identity.clustered, self.agreement.state.history if self.agreement is not None else 0)
+
+    def _compare_history(self, link: PeerLink) -> str | None:
+        """Return why an authenticated peer with this node's cluster id belongs to another cluster, or None."""
+        identity, greeting = self.identity, link.negotiation.greeting if link.negotiation is not None else None
+        if greeting is None or not greeting.cluster_id:
+            return None
+        own, theirs = self._history(), History.from_nonce(greeting.nonce)
+        is_cache = greeting.node_type == NodeType.CACHE
+        if not identity.cluster_id and not self._joining.seeds and is_cache and theirs.clustered:
+            address = _dialable(greeting.cluster_address)
+            if address:
+                _log.info("cluster {id} exists already: joining it at {address}", id=greeting.cluster_id, address=address)
+                self._joining.seeds[address] = 0
+                self.found_member()
+        # Every member of a cluster was admitted by it, so a founder that has admitted nobody shares its log with no cache node.
+        is_alone = self.agreement is not None and not own.clustered and self.facts.node_type == NodeType.CACHE
+        if not (own.differs_from(theirs) or (is_alone and is_cache)):
+            return None
+        if is_alone and is_cache and theirs.clustered:
+            identity.note_fork(link.address)
+        return (
+            f"it and this node belong to two clusters that were founded separately with the id {greeting.cluster_id}; "
+            "start the newer one's nodes with empty data directories and --join"
+        )
 
     def _changed(self) -> None:
         if self.agreement is None:

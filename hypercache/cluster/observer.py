@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from hypercache.cluster_state.state import ControlState, MemberState, decode_state
+from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
 from hypercache.net.peers.handlers import ToldHandler
 from hypercache.wire import Status
@@ -66,7 +66,10 @@ class Follower:
         if self._membership is not None:
             self._membership.agreed(state, before.members.keys() - state.members.keys())
         self.applied(before, state)
-        if self.has_left(self._identity.node_id):
+        own = state.members.get(self._identity.node_id)
+        # A proxy stops while it still has its links, so that its clients get their replies. The leader waits for that.
+        proxy_leaves = own is not None and own.node_type == NodeKind.PROXY and own.state is MemberState.LEAVING
+        if proxy_leaves or self.has_left(self._identity.node_id):
             self.expelled()
 
     # What the port for peers asks

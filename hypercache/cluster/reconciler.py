@@ -8,6 +8,7 @@ entry of the log alone.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -29,11 +30,12 @@ from hypercache.cluster_state.commands import (
     proposal,
 )
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_duty
-from hypercache.cluster_state.state import ControlState, Member, MemberState, shown_node
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, shown_node
 from hypercache.errors import HyperCacheError
-from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_REPORT_SECONDS
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import Duty
 from hypercache.raft import ProgressState, Raft, State
+from hypercache.wire import Capability
 from hypercache.wire.messages import SuspectedNode, Suspicion
 
 if TYPE_CHECKING:
@@ -43,6 +45,8 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.wire.schema import Message
+
+    HandOver = Callable[[Callable[[], Deferred[bytes]]], Deferred[bytes]]
 
 _log = Logger()
 _SETTLING_LOOKS: Final = 10
@@ -87,6 +91,10 @@ class Reconciler:
         self.is_in_sync: Callable[[], bool] = holds_nothing
         # Returns whether the node may serve what others could serve: not where it is about to stop, or is cut off from them.
         self.is_fit: Callable[[], bool] = holds_nothing
+        # Returns whether this node, which leaves the cluster, has closed its clients.
+        self.is_drained: Callable[[], bool] = holds_nothing
+        # Calls a function that proposes a planned change of primaries, at a suitable moment, and returns its result.
+        self.hand_over: HandOver = at_once
         # Called with the suspects where they are not as they were.
         self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
         self._group = group
@@ -105,6 +113,7 @@ class Reconciler:
         self._term = 0
         self._reports: dict[int, tuple[float, frozenset[int]]] = {}
         self._down_since: dict[int, float] = {}
+        self._draining_since: dict[int, float] = {}
         self._busy = False
         self._complaint = ""
         self._poked: Any = None
@@ -185,6 +194,7 @@ class Reconciler:
             suspects=self.doubts(),
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
+            draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
         )
 
     # What every node does
@@ -225,10 +235,11 @@ class Reconciler:
             self._tell(leader, Suspicion(tuple(SuspectedNode(node) for node in sorted(suspects))))
         self._told = (leader, suspects)
 
-    def _own_word(self, state: ControlState) -> UpdateMember | SetWeight | MemberLevel | None:
+    def _own_word(self, state: ControlState) -> UpdateMember | SetWeight | MemberLevel | SetMemberState | None:
         """Return what this node alone can say of itself, where that is news: no greeting tells it.
 
-        That is where clients of Redis Cluster reach it, before it has slots; the weight in its settings; and that it is in sync.
+        That is where clients of Redis Cluster reach it, before it has slots; the weight in its settings; that it is in sync; and,
+        if it leaves, that it has closed its clients.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -238,6 +249,8 @@ class Reconciler:
             return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address)
         if known.said_vnodes != own.vnodes:
             return SetWeight(own.node_id, own.vnodes, said=True)
+        if _is_draining(state, known) and self.is_drained():
+            return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):
             return None
         if not self.is_fit():
@@ -268,6 +281,8 @@ class Reconciler:
             self._down_since.clear()
         down = {node_id for node_id, member in state.members.items() if not member.lives}
         self._down_since = {node_id: self._down_since.get(node_id, now) for node_id in down}
+        draining = (node_id for node_id, member in state.members.items() if _is_draining(state, member))
+        self._draining_since = {node_id: self._draining_since.get(node_id, now) for node_id in draining}
         self._reports = {sender: report for sender, report in self._reports.items() if sender in state.members}
         if self._busy:
             return
@@ -303,7 +318,8 @@ class Reconciler:
 
     def _propose(self, command: Command) -> None:
         self._busy = True
-        answer = self._group.propose(proposal(command))
+        propose = partial(self._group.propose, proposal(command))
+        answer = self.hand_over(propose) if _may_move_primaries(command) else propose()
         answer.addCallback(self._answered, command)
         answer.addErrback(self._failed, command)
 
@@ -335,6 +351,24 @@ def _is_news(known: Member | None, account: AddMember) -> bool:
         return False
     said = (account.address, account.client_address, account.name, account.capabilities, account.boot)
     return said != (known.address, known.client_address, known.name, known.capabilities, known.boot)
+
+
+def _is_draining(state: ControlState, member: Member) -> bool:
+    """Whether a member that leaves has given up its slots, and may still have clients."""
+    has_clients = member.node_type != NodeKind.STORAGE and bool(member.capabilities & Capability.DRAINING)
+    return member.state is MemberState.LEAVING and has_clients and not member.gone and not state.in_ring(member.node_id)
+
+
+def _may_move_primaries(command: Command) -> bool:
+    """Whether a command can take slots from a primary that is working."""
+    if isinstance(command, SetMemberState):
+        return command.was is MemberState.DOWN and command.state is MemberState.UP
+    return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
+
+
+def at_once(propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
+    """Propose without preparation."""
+    return propose()
 
 
 def suspects_nobody(suspects: frozenset[int]) -> None:

@@ -48,6 +48,7 @@ class GroupView(msgspec.Struct, frozen=True):
     suspects: Mapping[int, Collection[int]] = {}  # who is suspected, and by which voters
     down_seconds: Mapping[int, float] = {}  # for how long this leader has seen each member down, or waiting to join anew
     progress: Mapping[int, PlanProgress] = {}  # how far nodes are with the plan that is under way, as they reported of late
+    draining: Collection[int] = frozenset()  # members that leave, have no slots any more, and still answer clients
 
 
 class ChangeGroup(msgspec.Struct, frozen=True):
@@ -140,10 +141,11 @@ def _change_group(state: ControlState, view: GroupView, policy: Policy) -> Chang
 
 
 def _belongs(state: ControlState, view: GroupView, member: Member) -> bool:
-    """Whether a cache node has a part in the group; one that leaves follows the log as long as it has slots to hand over."""
+    """Whether a cache node has a part in the group; one that leaves follows the log as long as it has slots or clients."""
     if member.state is not MemberState.LEAVING:
         return member.state in _BELONGS
-    return state.in_ring(member.node_id) and (member.node_id == view.node_id or member.node_id in view.heard)
+    needed = state.in_ring(member.node_id) or member.node_id in view.draining
+    return needed and (member.node_id == view.node_id or member.node_id in view.heard)
 
 
 def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs: Collection[int]) -> set[int]:
@@ -183,11 +185,13 @@ def _deaths_survived(state: ControlState, view: GroupView, voters: Collection[in
 
 
 def _let_go(state: ControlState, view: GroupView) -> RemoveMember | None:
-    """Remove who wanted to leave, and has no slots and no part in the group any more."""
+    """Remove who wanted to leave, and has no slots, no clients and no part in the group any more."""
     if state.plan is not None or view.changing:
         return None
     for node_id in sorted(state.members):
         leaves = state.members[node_id].state is MemberState.LEAVING and not state.in_ring(node_id)
+        if node_id in view.draining and node_id in view.heard:
+            continue
         if leaves and not state.in_group(node_id) and node_id not in view.voters and node_id not in view.learners:
             return RemoveMember(node_id)
     return None

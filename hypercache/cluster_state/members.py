@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+import xxhash
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
@@ -54,6 +55,7 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
         ring=(RingMember(founder.node_id, level.vnodes),),
         replicas=command.replicas,
         placement=command.placement,
+        history=xxhash.xxh64_intdigest(f"{when_ms} {founder.node_id} {founder.address}".encode()) or 1,
     )
     return Effect(begun, forget=effect.forget)
 

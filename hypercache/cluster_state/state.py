@@ -76,6 +76,11 @@ class Member(msgspec.Struct, frozen=True):
         return self.extended and self.node_type == NodeKind.CACHE
 
     @property
+    def wants_slots(self) -> bool:
+        """Whether it should hold slots: it is a cache node that is neither drained nor leaving."""
+        return self.may_vote and self.state is not MemberState.LEAVING and bool(self.vnodes or not self.said_vnodes)
+
+    @property
     def lives(self) -> bool:
         """Whether the cluster holds it for alive, and for one that may have kept what it held."""
         return self.state not in (MemberState.DOWN, MemberState.REJOINING) and not self.gone
@@ -142,6 +147,8 @@ class ControlState(msgspec.Struct, frozen=True):
     replicas: int = REPLICAS_COUNT  # how many nodes hold each key of a store that does not say otherwise; fixed at the founding
     libraries: Mapping[str, Library] = {}  # by name
     placement: int = Placement.SCATTERED  # how the slots lie in the ring (`hypercache.slots.Placement`); fixed at the founding
+    # Identifies the founding, which a configured cluster id does not; 0 if the state comes from a snapshot of an earlier release.
+    history: int = 0
 
     def name_of(self, node_id: int) -> str:
         """Return what people call a node."""
@@ -201,6 +208,7 @@ class _Stored(msgspec.Struct, frozen=True):
     replicas: int = REPLICAS_COUNT
     libraries: tuple[Library, ...] = ()
     placement: int = Placement.SCATTERED
+    history: int = 0
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -221,6 +229,7 @@ def encode_state(state: ControlState) -> bytes:
             state.replicas,
             tuple(state.libraries[name] for name in sorted(state.libraries)),
             state.placement,
+            state.history,
         )
     )
 
@@ -246,4 +255,5 @@ def decode_state(data: bytes) -> ControlState:
         stored.replicas,
         {library.name: library for library in stored.libraries},
         stored.placement,
+        stored.history,
     )

@@ -120,6 +120,7 @@ class ReplicationSettings(_Section, frozen=True):
     tombstones_max: int = limits.TOMBSTONES_MAX_COUNT
     tombstone_ttl: Annotated[float, Spec(unit="seconds")] = limits.TOMBSTONE_TTL_SECONDS
     clock_skew_max: Annotated[float, Spec(unit="seconds", min=0.001)] = limits.CLOCK_SKEW_MAX_SECONDS
+    last_copy_wait: Annotated[float, Spec(unit="seconds")] = limits.LAST_COPY_WAIT_SECONDS
 
 
 class PersistenceSettings(_Section, frozen=True):

@@ -26,6 +26,7 @@ _COPY_SUFFIX: Final = ".copy"
 _LOCK_NAME: Final = "lock"
 _UINT64_MAX: Final = (1 << 64) - 1
 REPLACED: Final = "another process runs as this node: nobody else would see what is written here"
+FORKED: Final = "this node founded a second cluster with the id of an existing one"
 _HIGH_BOOT: Final = 1_000_000
 """Boot number suggested for a rebuilt identity. It must exceed that of every earlier start."""
 
@@ -83,6 +84,7 @@ class Identity:
         self.clustered = stored.clustered if stored else False  # whether the cluster has ever had another member
         # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
         self.rival = ""
+        self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
         if self._mark is None:
             self.give_way("this machine")
         try:
@@ -118,7 +120,22 @@ class Identity:
     @property
     def write_refusal(self) -> str:
         """The error reply for client writes; empty if writes are accepted."""
+        if self.forked:
+            return f"CLUSTERDOWN {FORKED}"
         return f"READONLY {REPLACED}" if self.rival else ""
+
+    def note_fork(self, member: str) -> None:
+        """Serve nothing from now on: the node at address ``member`` is in an existing cluster with the same id."""
+        if not self.forked:
+            self.forked = True
+            _log.critical(
+                "{reason} (cluster {id}, known from {member}), and serves nothing. Stop it, remove {directory}, and start it with "
+                "--join HOST:PORT of a member",
+                reason=FORKED,
+                id=self.cluster_id,
+                member=member,
+                directory=self._path.parent,
+            )
 
     def give_way(self, rival: str) -> None:
         """Become read-only because a duplicate of this node is running: writes here would not be replicated."""

@@ -15,9 +15,16 @@ from twisted.python.failure import Failure
 from hypercache.admin.http import AdminResource, admin_site
 from hypercache.admin.prometheus import Exposition
 from hypercache.changes.apply import Applier
+from hypercache.cluster.history import founding_wait
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
-from hypercache.limits import EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, TENDING_PAUSE_SECONDS, TENDING_STEP_SECONDS
+from hypercache.limits import (
+    EXPIRY_TICK_SECONDS,
+    READY_STALLED_SECONDS,
+    REST_TICK_SECONDS,
+    TENDING_PAUSE_SECONDS,
+    TENDING_STEP_SECONDS,
+)
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.reactor.idle import rest_of
 from hypercache.net.reactor.periodic import Duty
@@ -26,6 +33,7 @@ from hypercache.plugin_loader import log_plugins
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp import ServerContext
 from hypercache.roles.base import Basis
+from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.process.tuning import log_of_scripts, report_failure
 from hypercache.roles.role import Role
@@ -130,7 +138,7 @@ class NodeService(Role):
             self.keyspace,
             reactor=self._reactor,
             tracer=self._basis.tracer,
-            alone=not (self.settings.cluster.join or self.identity.clustered),
+            alone=not (self.settings.cluster.join or self.identity.clustered or founding_wait(self.settings, self.identity)),
         )
 
     def _make_persistence(self) -> LocalPersistence:
@@ -162,6 +170,7 @@ class NodeService(Role):
         )
         control = agreement.control
         control.left = self._let_go
+        control.drain_clients = lambda: ensureDeferred(self._drain_clients())
         control.plan_figures, control.is_in_sync = sharing.plan_figures, sharing.is_in_sync
         control.is_fit = sharing.quorum.reaches_enough
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
@@ -259,6 +268,13 @@ class NodeService(Role):
             self._rest.activity = self._activity
         self._tending.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
+        self.admin.waits_for = "members of its cluster"
+        await self.agreement.control.founding_decided
+
+    def _ready_timeout(self) -> float:
+        return READY_STALLED_SECONDS if self.agreement.control.leader else super()._ready_timeout()
+
+    def _log_ready(self) -> None:
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
         _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._basis.name, shown=shown, hint=self.ports.hint())
 
@@ -274,12 +290,14 @@ class NodeService(Role):
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
         """Have others serve what it serves, take no more clients, let replies out, bring the members level, say goodbye."""
-        self.admin.draining = True
-        self.replication.catching_up.stop()
+        self._begin_stop()
+        control = self.agreement.control
+        last_copy = LastCopy(
+            self.settings, control, self.sharing.ring, self.keyspace, link_to=self.peering.link_to, clock=self._reactor
+        )
         self.clients.server.scripting.stop()
-        yield ensureDeferred(hand_over(self.clients.server, self.agreement.control, self._reactor))
-        yield ensureDeferred(self.ports.close("resp", CLUSTER_CLIENTS))
-        yield ensureDeferred(let_replies_out(self.clients, self._reactor, self.replicator.flush()))
+        yield ensureDeferred(last_copy.around(self._step_down))
+        yield ensureDeferred(self._drain_clients())
         yield self.agreement.control.resign()
         self.sharing.quorum.stop()
         self.sharing.fence.stop()
@@ -299,6 +317,16 @@ class NodeService(Role):
         self.identity.close()
         _log.info("HyperCache node {name} stopped", name=self._basis.name)
         yield super().stopService()
+
+    async def _step_down(self) -> None:
+        self.replication.catching_up.stop()
+        await hand_over(self.clients.server, self.agreement.control, self._reactor)
+
+    async def _drain_clients(self) -> None:
+        """Accept no more clients, and close each one after its last reply."""
+        self._begin_stop()
+        await self.ports.close("resp", CLUSTER_CLIENTS)
+        await let_replies_out(self.clients, self._reactor, self.replicator.flush())
 
     # Running
 

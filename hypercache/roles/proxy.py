@@ -108,6 +108,8 @@ class ProxyService(Role):
         self.peering.join(self.ports.host_of("cluster"), self.ports.client_address())
         self._ticking.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
+
+    def _log_ready(self) -> None:
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
         _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._basis.name, shown=shown, hint=self.ports.hint())
 
@@ -116,7 +118,7 @@ class ProxyService(Role):
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
         """Take no more clients, let replies out, say goodbye."""
-        self.admin.draining = True
+        self._begin_stop()
         yield ensureDeferred(self.ports.close("resp"))
         yield ensureDeferred(let_replies_out(self.clients, self._reactor))
         yield self.peering.leave()

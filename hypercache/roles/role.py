@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
 
+from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
 from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.roles.process.readiness import ReadinessWait
 from hypercache.roles.settings.reload import take_settings
 
 if TYPE_CHECKING:
@@ -31,6 +33,8 @@ class Role(Service):
 
     # Fires when the start is over, or fails with why it did not succeed; there once `startService` was called.
     started: Deferred[None]
+    # Fires after `started`, when the role has announced that it is ready.
+    ready: Deferred[None]
 
     def __init__(self) -> None:
         self.let_go: Callable[[], object] = lambda: None  # called when the cluster has let it go: whoever runs it stops it
@@ -42,6 +46,8 @@ class Role(Service):
         if isinstance(self._reactor, LeanReactor):
             self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
         self.admin.waits_for = "the rest of its start"
+        self._readiness = ReadinessWait(lambda: self.admin.hindrance(), self._ready_timeout, self._reactor)
+        self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())
         self.started = ensureDeferred(self._start())
         self.started.addCallback(self._has_started)
 
@@ -51,6 +57,23 @@ class Role(Service):
 
     def _has_started(self, _: None) -> None:
         self.admin.waits_for = ""
+        if not self.admin.draining:
+            self._readiness.start()
+
+    def _ready_timeout(self) -> float:
+        """Return how long the role waits for readiness without progress, in seconds."""
+        membership = self.peering.membership
+        return READY_NO_LEADER_SECONDS if membership is not None and membership.has_met_peer else READY_ALONE_SECONDS
+
+    def _log_ready(self) -> None:
+        """Log the line that scripts wait for."""
+        raise NotImplementedError
+
+    def _begin_stop(self) -> None:
+        """Fail the probes from now on, and never announce readiness."""
+        self.admin.draining = True
+        if self.running:
+            self._readiness.stop()
 
     def _let_go(self) -> None:
         self.let_go()

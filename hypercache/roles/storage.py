@@ -103,6 +103,8 @@ class StorageService(Role):
         await self.ports.listen("cluster", self.peering.port_factory)
         self.peering.join(self.ports.host_of("cluster"), "")
         self._collecting.start(STORAGE_COLLECT_SECONDS, now=False)
+
+    def _log_ready(self) -> None:
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in ("cluster", "admin"))
         _log.info(
             "HyperCache storage node {name} ready: resp off, {shown}; backend {backend}",
@@ -154,7 +156,7 @@ class StorageService(Role):
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
         """Write what was taken, say goodbye, close the backend."""
-        self.admin.draining = True
+        self._begin_stop()
         self._collecting.stop()
         flushed = self.intake.flush()
         flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)

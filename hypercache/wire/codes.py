@@ -77,6 +77,8 @@ class Capability(IntFlag):
     # Bit 12 is not to be used: there are nodes that mean seals by HMAC with it.
     SEALS = 1 << 13
     """Where frames are signed, it takes one Seal for all of a write."""
+    DRAINING = 1 << 14
+    """It knows QuorumPause, and closes its clients before it is removed from the cluster."""
     RELAY = 1 << 15
     """It relays the links of other nodes, and accepts relayed links."""
     FIELD_OPTIONS = 1 << 20

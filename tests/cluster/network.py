@@ -324,6 +324,7 @@ class Node:
         follows: int = 0,
         overrides: Iterable[str] = (),
         node_id: int = 0,
+        cluster_id: int = 0,
         repair: float = 3600.0,
         replication: dict[str, Any] | None = None,
         ring: GivenRing | None = None,
@@ -335,7 +336,7 @@ class Node:
         self._ahead = ahead
         rng = random.Random(number)
         kept = net.directory / (directory or f"node{number}")
-        self.identity = Identity(kept, rng, node_id=node_id)
+        self.identity = Identity(kept, rng, node_id=node_id, expected_cluster=cluster_id)
         self.keyspace = Keyspace(origin=self.identity.node_id, rng=rng, maxmemory=maxmemory)
         self.keyspace.advance(self.now_ms())
 
@@ -364,7 +365,7 @@ class Node:
         self.failures: list[BaseException] = []
         self.left = False
         if agrees:
-            given = [f"cluster.join={','.join(seeds)}", f"cluster.max_nodes={max_nodes}", *overrides]
+            given = [f"cluster.join={','.join(seeds)}", f"cluster.max_nodes={max_nodes}", f"cluster.id={cluster_id}", *overrides]
             try:
                 self.control = self._agree(kept, load_settings(overrides=given), rng)
             except HyperCacheError:
@@ -381,6 +382,7 @@ class Node:
             wall=self.wall,
             provider=NoAuthProvider(),
             max_nodes=max_nodes,
+            founds=not agrees,
         )
         self.peers.terms = self.membership
         self.membership.link_up = self._link_up

@@ -6,10 +6,12 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from hypercache.cluster_state.commands import CreateStore, proposal
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import ConfigurationError
+from hypercache.limits import LEAVE_DRAIN_SECONDS
 from hypercache.wire import NodeType, Status
 from hypercache.wire.messages import HashRingUpdate, NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw
@@ -331,3 +333,19 @@ def test_every_member_has_the_same_raft_stores(net: Network) -> None:
 def test_an_election_timeout_that_a_late_heartbeat_exceeds_is_refused(net: Network) -> None:
     with pytest.raises(ConfigurationError, match=r"raft\.election"):
         net.node(1, agrees=True, overrides=("raft.heartbeat=0.5", "raft.election=1"))
+
+
+@pytest.mark.parametrize("finishes", [True, False])
+def test_a_member_that_leaves_keeps_its_links_and_the_log_until_its_clients_are_closed(net: Network, finishes: bool) -> None:
+    leader, _, leaving = nodes = cluster(net, 3)
+    node_id = leaving.identity.node_id
+    draining: list[Deferred[None]] = []
+    leaving.control.drain_clients = lambda: draining.append(Deferred()) or draining[0]  # type: ignore[func-returns-value]
+    leader.control.admission.leave(node_id)
+    net.until(lambda: draining)
+    net.run(2)
+    assert len(leaving.linked()) == 2
+    assert leaving.propose(CreateStore("late", "raft")).ok
+    if finishes:
+        draining[0].callback(None)
+    net.until(lambda: all(node_id not in node.agreed.members for node in nodes[:2]), 2 if finishes else LEAVE_DRAIN_SECONDS)

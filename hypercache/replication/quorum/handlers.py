@@ -7,9 +7,19 @@ from typing import TYPE_CHECKING, Any
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
+from hypercache.net.peers.handlers import ToldHandler
 from hypercache.net.peers.sender_check import impostor
 from hypercache.wire import ErrorCode
-from hypercache.wire.messages import GenericError, LeaseRequest, QuorumCompare, QuorumLevel, QuorumPull, QuorumWrite
+from hypercache.wire.messages import (
+    GenericError,
+    LeaseRequest,
+    QuorumCompare,
+    QuorumLevel,
+    QuorumPause,
+    QuorumPull,
+    QuorumResume,
+    QuorumWrite,
+)
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -17,7 +27,8 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext
     from hypercache.replication.quorum.lease_service import LeaseDesk
     from hypercache.replication.quorum.manager import QuorumStores
-    from hypercache.wire.messages import LeaseResponse
+    from hypercache.replication.quorum.pause import HandoverPause
+    from hypercache.wire.messages import LeaseResponse, QuorumPaused
 
 
 @implementer(IMessageHandler)
@@ -58,6 +69,23 @@ class LeaseHandler:
         return impostor(context.link, message.node_id) or self._desk.request(message.node_id, message.boot, message.applied)
 
 
+@implementer(IMessageHandler)
+class PauseHandler:
+    """Answers QuorumPause."""
+
+    message_type = QuorumPause.TYPE
+    requires_auth = True
+
+    def __init__(self, pause: HandoverPause) -> None:
+        self._pause = pause
+
+    def handle(self, context: PeerContext, message: QuorumPause) -> GenericError | Deferred[QuorumPaused]:
+        """Pause on behalf of a member."""
+        if not context.member:
+            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members change primaries")
+        return self._pause.pause(context.node_id)
+
+
 def quorum_handlers(stores: QuorumStores, desk: LeaseDesk) -> list[Any]:
     """Return the handlers of a node."""
     return [
@@ -66,4 +94,6 @@ def quorum_handlers(stores: QuorumStores, desk: LeaseDesk) -> list[Any]:
         QuorumHandler(stores, QuorumPull.TYPE, "pull"),
         QuorumHandler(stores, QuorumLevel.TYPE, "level", answers=False),
         LeaseHandler(desk),
+        PauseHandler(stores.pause),
+        ToldHandler(QuorumResume, lambda link, message: stores.pause.resume(link.node_id, message.view)),
     ]

@@ -30,6 +30,7 @@ from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Lease
 from hypercache.replication.quorum.model.pending_writes import is_majority
 from hypercache.replication.quorum.model.takeover import SETTLED
+from hypercache.replication.quorum.pause import HandoverPause
 from hypercache.replication.quorum.store import QuorumStore
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, QuorumPull, QuorumRecords
@@ -71,6 +72,7 @@ class QuorumStores(Sink):
         registered: whether this start of it is known to all; it takes no part before.
         lease: its lease.
         stores: by name.
+        pause: holds back commands around a planned change of primaries.
         value_max: as given.
         has_majorities: whether it reached a majority of every slot's replicas when it looked last.
         keeping: what is kept of the stores over a restart.
@@ -125,6 +127,9 @@ class QuorumStores(Sink):
         self._stirred = False
         self._watching = False
         self._ticking = Duty(self._tick, clock)
+        self.pause = HandoverPause(
+            self.own_id, version=lambda: self.version, is_drained=self._is_drained, link_to=link_to, clock=clock
+        )
 
     def stop(self) -> None:
         """Do nothing more."""
@@ -191,7 +196,17 @@ class QuorumStores(Sink):
             # Not before: who is answered may ask something else at once.
             primary.give_up(list(primary.epochs))
         self._take_held()
+        self.pause.ring_changed()
         self.stir()
+
+    def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
+        """Call ``propose``, whose entry may change primaries, at a moment when no write is pending; return its result."""
+        return self.pause.around(sorted(self._ring.view.live), propose) if self.stores else propose()
+
+    def _is_drained(self) -> bool:
+        """Return whether waiting longer would save no reply."""
+        waits = self._changes.halfway() or any(store.primary.pending.waiting for store in self.stores.values())
+        return not (waits and self.has_majorities)
 
     def _open(self, name: str, definition: StoreDefinition, state: ControlState) -> bool:
         store = self._keyspace.by_name(name)
@@ -230,13 +245,13 @@ class QuorumStores(Sink):
 
     def unserved(self, store: QuorumStore) -> bytearray:
         """Return 1 for each slot of a store whose primary this node is, and that it may not serve now."""
-        if self.holds_lease():
+        if self.holds_lease() and not self.pause.requests:
             return store.primary.unserved
         return self._ring.committed.owned_by(store.replicas)
 
     def serves_all(self, store: Any) -> bool:
         """Say whether a command may run unchecked at this moment, whichever of this node's slots of a store it is on."""
-        if self.value_max < QUORUM_UNCHECKED_VALUE_BYTES:
+        if self.value_max < QUORUM_UNCHECKED_VALUE_BYTES or self.pause.requests:
             return False
         part = self.of(store)
         return part is not None and self.holds_lease() and not part.primary.pending.is_full and 1 not in part.primary.unserved
@@ -450,8 +465,12 @@ class QuorumStores(Sink):
 
     def is_in_sync(self) -> bool:
         """Say whether this start of the node holds all that it should of what others serve."""
+        return not self.lacking()
+
+    def lacking(self) -> int:
+        """Return how many slots this node has yet to receive, summed over the stores."""
         view = self._ring.committed
-        return not any(store.lacking(view) for store in self.stores.values())
+        return sum(store.lacking(view) for store in self.stores.values())
 
     def unready(self, plan: int) -> int:
         """Return how many slots keep the pending plan, named by its entry, from becoming active, as far as this node knows."""

@@ -66,11 +66,15 @@ class QuorumReplica:
         skewed: changes that were refused since their stamps are too far ahead.
         caught_up: 1 for each slot that this start was found to hold as a primary does: what it brought along may lack what others
             have acknowledged since.
+        in_takeover: 1 for each slot whose primary was still taking it over when it last compared.
+        takeover_seen_at: when a slot was last added to these, in seconds.
     """
 
     def __init__(self, node: QuorumNode, keyspace: Keyspace, store: Store, levels: SlotViews) -> None:
         self.skewed = 0
         self.caught_up = bytearray(SLOTS)
+        self.in_takeover = bytearray(SLOTS)
+        self.takeover_seen_at = 0.0
         self._node = node
         self._keyspace = keyspace
         self._store = store
@@ -81,6 +85,7 @@ class QuorumReplica:
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
         """Say the synced epochs of slots, and whether they hold the same as the primary's."""
         levels, caught_up = self._levels, self.caught_up
+        in_takeover, now = self.in_takeover, self._node.seconds()
         lacking: list[int] = []
         held: dict[tuple[int, bool], list[int]] = {}
         for each in message.slots:
@@ -89,6 +94,10 @@ class QuorumReplica:
                 return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "there is no such slot, or not a digest for each")
             for slot, digest, other in zip(slots, digests_of(self._store, slots), theirs, strict=True):
                 equal = digest == other
+                if not (epoch or each.repair or in_takeover[slot]):
+                    in_takeover[slot], self.takeover_seen_at = 1, now
+                elif epoch:
+                    in_takeover[slot] = 0
                 if equal and epoch:
                     levels.reach(slot, epoch)
                     caught_up[slot] = 1

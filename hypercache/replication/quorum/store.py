@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.limits import QUORUM_STUCK_LEASES_COUNT
 from hypercache.replication.quorum.digest_compare import LEFT_OVER
 from hypercache.replication.quorum.model.leases import successor_wait
 from hypercache.replication.quorum.model.takeover import Phase
@@ -195,6 +196,9 @@ class QuorumStore:
         """Return how many slots this node holds, and another that lives serves, of which it was not found to hold everything."""
         count = self.replicas
         full = int.from_bytes(self.replica.caught_up) & int.from_bytes(self.levels.proven)
+        if self._node.seconds() - self.replica.takeover_seen_at > QUORUM_STUCK_LEASES_COUNT * self._lease:
+            # The primary finds no majority, and so has nothing to send. That must not keep this node from serving other stores.
+            full |= int.from_bytes(self.replica.in_takeover)
         return (view.has(count) & ~full & view.served_by(view.live - {view.own_id}, count)).bit_count()
 
     def unready(self, view: View, plan: int) -> int:

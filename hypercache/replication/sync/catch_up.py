@@ -4,11 +4,15 @@ A node that returns takes writes, but is no primary until it is in sync (consist
 acting primary of each slot, by `hypercache.replication.sync.anti_entropy`. From then on it is told every change; so the slots of
 which it
 becomes the primary later pass to it without being compared again (`hypercache.replication.sync.handover`).
+
+If no replica of a slot is in sync, the acting primary may be empty. The slot is then compared with every reachable replica.
 """
 
 from __future__ import annotations
 
+from functools import reduce
 from itertools import islice
+from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from twisted.logger import Logger
@@ -36,12 +40,14 @@ class _Seen(NamedTuple):
     view: View
     agreed: View
     syncing: bool
+    unsynced: frozenset[int]  # the other nodes that are there and not in sync
 
     def is_as(self, other: _Seen) -> bool:
         """Say whether all that matters here is as it was."""
         view, before = self.view, other.view
         return (
-            self.syncing is other.syncing
+            (self.syncing, self.unsynced) == (other.syncing, other.unsynced)
+            and self.agreed.live == other.agreed.live
             and (view.table, view.pending) == (before.table, before.pending)
             and view.primaries == before.primaries
             and self.agreed.primaries == other.agreed.primaries
@@ -73,6 +79,8 @@ class CatchingUp:
         self._asked: dict[int, int] = {}
         # By node, the slots that were in sync with it, of those compared since they came; `NOBODY` where there was no other.
         self._in_sync: dict[int, int] = {}
+        # The slots of which no replica is in sync.
+        self._orphans = 0
         self._records_before = self._bytes_before = 0
         self._reported = False
         self._timer: Any = None
@@ -99,7 +107,7 @@ class CatchingUp:
     @property
     def behind(self) -> int:
         """How many slots are not in sync yet."""
-        return sum(map(int.bit_count, self._missing.values()))
+        return self._all_missing().bit_count()
 
     def level_with(self, node_id: int) -> int:
         """Return the slots of which this node got all that a member, their primary then, held; it is told every change since."""
@@ -110,13 +118,16 @@ class CatchingUp:
         anti_entropy = self._anti_entropy
         gained = self._gained
         return (
-            gained.bit_count() - sum((slots & gained).bit_count() for slots in self._missing.values()),
+            gained.bit_count() - (self._all_missing() & gained).bit_count(),
             gained.bit_count(),
             anti_entropy.records - self._records_before,
             anti_entropy.pace.spent_bytes - self._bytes_before,
         )
 
     # Inside
+
+    def _all_missing(self) -> int:
+        return reduce(or_, self._missing.values(), 0)
 
     def _ring_changed(self, old: View, new: View) -> None:
         if self._started:
@@ -125,8 +136,11 @@ class CatchingUp:
     def _look(self, view: View) -> None:
         """See what a view gives this node."""
         # Who was held for dead has as much to catch up before anybody says that it is back.
-        syncing = view.own_id not in self._ring.committed.live
-        seen = _Seen(view, self._ring.committed, syncing)
+        agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
+        syncing = view.own_id not in agreed.live
+        # A node that is linked again counts before the cluster has marked it as up.
+        unsynced = frozenset(node for node in set(agreed.everyone()) - agreed.live if node in agreed.syncing or link_to(node))
+        seen = _Seen(view, agreed, syncing, unsynced)
         before, self._seen = self._seen, seen
         if before is not None and seen.is_as(before):
             self._ask()
@@ -135,7 +149,10 @@ class CatchingUp:
         held, kept = view.has(length), view.held_by(length)
         gained = kept & ~held | view.comes_to_own(length)
         lost, self._kept = self._kept & ~kept, kept
-        self._forget_moved(before, seen, lost)
+        orphans = agreed.served_by(agreed.syncing | {NOBODY})
+        # A replica that got in sync meanwhile may have received more since this node compared with it.
+        self._forget_moved(before, seen, lost | self._orphans & ~orphans & self._all_missing())
+        self._orphans = orphans
         in_sync = self._in_sync
         if syncing and not self._syncing:
             for node_id in in_sync:
@@ -145,12 +162,16 @@ class CatchingUp:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
         self._gained = gained
         self._syncing = syncing
-        missing = gained | held if syncing else gained
+        wanted = gained | held if syncing else gained
+        missing = wanted & ~orphans
         for slots in in_sync.values():
             missing &= ~slots
         self._missing = self._by_source(view, missing)
         # No other replica lives: nobody has more.
         in_sync[NOBODY] = in_sync.get(NOBODY, 0) | self._missing.pop(NOBODY, 0)
+        for node_id in sorted(unsynced) if wanted & orphans else ():
+            if slots := wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0):
+                self._missing[node_id] = self._missing.get(node_id, 0) | slots
         self._ask()
 
     def _forget_moved(self, before: _Seen | None, now: _Seen, lost: int) -> None:
@@ -207,8 +228,8 @@ class CatchingUp:
                 self._anti_entropy.sync(source, some, self._told)
         if self._missing:
             # A source that is away, or whose piece of work failed, is asked again.
-            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, self._ask)
-        elif self._syncing and not self._reported:
+            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._look(self._ring.view))
+        elif self._syncing and self._kept and not self._reported:
             self._reported = True
             _log.info("this node holds all that the ring gives it")
             self.on_in_sync()

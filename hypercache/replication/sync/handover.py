@@ -7,14 +7,19 @@ order. That
 is enough for a slot that was compared with the old primary before (`CatchingUp`), and so for all that a plan moves: commands on
 these slots wait for a round trip. Others are compared, and served a part after another.
 
-It ends after `HANDOVER_MAX_SECONDS`: stores of level ``async`` go on without what a primary has that does not answer.
+If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
+old primary, so that an empty node does not answer for keys that another node holds.
+
+It ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` go on without a node that does not answer.
 
 A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
 
 from __future__ import annotations
 
-from functools import partial
+from functools import partial, reduce
+from itertools import islice
+from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
@@ -27,7 +32,7 @@ from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverRequest, HandoverResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from hypercache.errors import RequestError
     from hypercache.replication.stream.replicator import Ring
@@ -65,7 +70,7 @@ class Handover:
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._clock = clock
-        # The old primary of each slot; when each of them is waited for no longer, and what is asked of it.
+        # By old primary: the slots that wait for it (`slots_in`), when it is waited for no longer, and what is asked of it.
         self._old: dict[int, int] = {}
         self._limits: dict[int, Any] = {}
         self._asked: dict[int, int] = {}
@@ -88,38 +93,37 @@ class Handover:
         """
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
-        reclaimed = []
-        for slot in slots_in(int.from_bytes(view.owned) & ~flags_of(self._old)):
+        reclaimed: dict[int, list[int]] = {}
+        for slot in slots_in(int.from_bytes(view.owned) & ~self._awaited()):
             source = next((node for node in view.holders(slot, view.table.length) if node in linked), NOBODY)
             if source != NOBODY:
-                self._old[slot] = source
-                reclaimed.append(slot)
-        self._reclaimed |= flags_of(reclaimed)
+                reclaimed.setdefault(source, []).append(slot)
+        for source, slots in reclaimed.items():
+            flags = flags_of(slots)
+            self._old[source] = self._old.get(source, 0) | flags
+            self._reclaimed |= flags
         self.holding = False
         self._publish()
-        for source in set(self._old.values()):
+        for source in list(self._old):
             self._begin(source)
 
     def _ring_changed(self, old: View, new: View) -> None:
         """See which slots have come to this node, and from whom."""
         own, there = new.own_id, new.live | new.syncing
-        before = len(self._old)
-        self._old = {slot: source for slot, source in self._old.items() if new.primaries[slot] == own and source in there}
-        asked = set()
-        came = int.from_bytes(new.owned) & ~int.from_bytes(old.owned)
+        owned, before = int.from_bytes(new.owned), self._old
+        came = owned & ~int.from_bytes(old.owned)
         self._reclaimed &= ~came
-        for slot in slots_in(came):
-            was = old.primaries[slot]
-            if was != NOBODY and was in there:
-                self._old[slot] = was
-                asked.add(was)
-        if asked or len(self._old) != before:
+        added = old.by_primary(came) if came else {}
+        known = _unsynced_replicas(old)
+        for source, slots in _unsynced_replicas(new).items():
+            added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
+        sources = (before.keys() | added.keys()) & there - {own}
+        self._old = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
+        if self._old != before:
             self._tidy()
-        for source in asked:
-            self._begin(source)
-
-    def _slots_of(self, source: int) -> list[int]:
-        return [slot for slot, old in self._old.items() if old == source]
+        for source in sorted(sources):
+            if added.get(source):
+                self._begin(source)
 
     def _begin(self, source: int) -> None:
         """Ask an old primary whether it has told all that it took."""
@@ -129,11 +133,11 @@ class Handover:
         # A slot may have gone back to it and come again: what was asked before counts no more.
         self._asked.pop(source, None)
         self._jobs.pop(source, None)
-        slots = self._slots_of(source)
+        slots = self._old.get(source, 0)
         if not slots:
             return
         if source not in self._limits:
-            self._limits[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source)
+            self._limits[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source, 0)
         link = self._anti_entropy.replicator.link_to(source)
         if link is None:
             self._again(source)
@@ -146,23 +150,23 @@ class Handover:
             self._again(source)
 
     def _again(self, source: int) -> None:
-        if source not in self._retries and source in self._old.values():
+        if source not in self._retries and source in self._old:
             self._retries[source] = self._clock.callLater(HANDOVER_RETRY_SECONDS, self._begin, source)
 
-    def _answered(self, source: int, slots: list[int], number: int, answer: Message | RequestError) -> None:
+    def _answered(self, source: int, slots: int, number: int, answer: Message | RequestError) -> None:
         if self._asked.get(source) != number:
             return
         if not isinstance(answer, HandoverResponse):
             self._again(source)
             return
         if answer.told:
-            self._settle(source, slots_in(flags_of(slots) & self._reclaimed))
-            self.taken += self._settle(source, slots_in(flags_of(slots) & self._catching_up.level_with(source)))
+            self._settle(source, slots & self._reclaimed)
+            self.taken += self._settle(source, slots & self._catching_up.level_with(source))
         self._compare(source)
 
     def _compare(self, source: int) -> None:
         """Take what an old primary has of slots that were not compared before, some at a time."""
-        slots = self._slots_of(source)[:_SLOTS_AT_ONCE]
+        slots = list(islice(slots_in(self._old.get(source, 0)), _SLOTS_AT_ONCE))
         if slots and source not in self._jobs:
             self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, urgent=True)
 
@@ -174,26 +178,33 @@ class Handover:
         if not in_sync:
             self._again(source)
             return
-        count = self._settle(source, job.slots)
+        if source in self._limits:
+            self._limits[source].reset(HANDOVER_MAX_SECONDS)
+        count = self._settle(source, flags_of(job.slots))
         self.taken += count
         self.compared += count
         self._compare(source)
 
-    def _give_up(self, source: int) -> None:
-        """Serve without what an old primary may have."""
+    def _give_up(self, source: int, pulled: int) -> None:
+        """Serve without what an old primary may have, unless its job has pulled another number of slots than ``pulled`` by now."""
+        job = self._jobs.get(source)
+        if job is not None and job.pulled not in (0, pulled):
+            self._limits[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source, job.pulled)
+            return
         del self._limits[source]
-        count = self._settle(source, range(SLOTS))
+        count = self._settle(source, self._old.get(source, 0))
         self.given_up += count
         _log.warn("node {id} did not hand over {count} slots in time: they are served as they are here", id=source, count=count)
 
-    def _settle(self, source: int, slots: Iterable[int]) -> int:
-        """Serve slots; return how many of them were waited for."""
-        settled = [slot for slot in slots if self._old.get(slot) == source]
-        for slot in settled:
-            del self._old[slot]
+    def _settle(self, source: int, slots: int) -> int:
+        """Stop waiting for a node in some slots (`slots_in`); return how many of them waited for it."""
+        settled = slots & self._old.get(source, 0)
         if settled:
+            self._old[source] ^= settled
+            if not self._old[source]:
+                del self._old[source]
             self._publish()
-        return len(settled)
+        return settled.bit_count()
 
     def _publish(self) -> None:
         self._tidy()
@@ -202,15 +213,23 @@ class Handover:
 
     def _tidy(self) -> None:
         """Show what is waited for, and for nobody else."""
-        sources = set(self._old.values())
         for timers in (self._limits, self._retries):
-            for source in timers.keys() - sources:
+            for source in timers.keys() - self._old.keys():
                 timer = timers.pop(source)
                 if timer.active():
                     timer.cancel()
-        waiting = flags_of(self._old)
+        waiting = self._awaited()
         self._reclaimed &= waiting
         if self.holding:
             self.waiting = bytearray(b"\1" * SLOTS)
         else:
             self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None
+
+    def _awaited(self) -> int:
+        return reduce(or_, self._old.values(), 0)
+
+
+def _unsynced_replicas(view: View) -> dict[int, int]:
+    """Return, by other replica, the slots that this node is the primary of only because no replica is in sync."""
+    owned = int.from_bytes(view.owned) if view.own_id in view.syncing else 0
+    return {node: owned & view.shared_with(node, view.table.length) for node in view.syncing - {view.own_id}} if owned else {}

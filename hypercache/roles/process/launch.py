@@ -101,6 +101,7 @@ class Launch(Service):
             self._role.on_failure = lambda: exit_after_failure(self._reactor)
             self._role.startService()
             self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
+            self._role.ready.addCallback(lambda _: self._is_ready())
         elif self._fault is not None:
             self._cannot_start(self._fault)
 
@@ -111,11 +112,14 @@ class Launch(Service):
         return stopping.addCallback(lambda _: super(Launch, self).stopService())
 
     def _has_started(self) -> None:
-        """Tell who waits for that."""
-        self._is_over()
+        """Tune the process for serving."""
         tune_garbage_collection()
         keep_free_memory()
         use_huge_pages()
+
+    def _is_ready(self) -> None:
+        """Notify the service manager and twistd."""
+        self._is_over()
         self._serves = True
         self._manager.ready()
         self._tell("")

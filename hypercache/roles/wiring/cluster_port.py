@@ -174,6 +174,7 @@ class Peering:
             provider=self._provider,
             failure_delay=settings.security.failure_delay,
             max_nodes=cluster.max_nodes,
+            founds=self._control is None,
         )
         membership.expects_members = self._replicator.activate
         membership.link_up = self._link_up

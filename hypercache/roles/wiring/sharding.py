@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.cluster_state.state import ControlState
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.peers.handlers import ToldHandler
-from hypercache.persistence.identity import REPLACED, Identity
+from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import NearPusher
 from hypercache.replication.clock_skew import Clocks
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.cluster_port import Peering
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
+
+_NOT_JOINED: Final = "it has not joined the cluster yet"
 
 
 class Sharing:
@@ -210,6 +212,7 @@ class Sharing:
         desk = LeaseDesk(control, seconds=seconds, clock=self._reactor)
         keeper = LeaseKeeper(self.quorum, self._identity.boot, control, desk, link_to=peering.link_to, seconds=seconds)
         self.quorum.wants_lease = keeper.look
+        control.hand_over = self.quorum.hand_over
         for handler in quorum_handlers(self.quorum, desk):
             peering.handle_with(handler)
 
@@ -232,7 +235,7 @@ class Sharing:
 
     def tend(self, *, led: bool, level: bool) -> None:
         """Check often whether this node may serve. ``led``: it knows a leader. ``level``: the cluster knows that it is in sync."""
-        if self._identity.rival:
+        if self._identity.rival or self._identity.forked:
             self._give_way()
             return
         self.fence.check()
@@ -247,10 +250,10 @@ class Sharing:
         self._server.write_refusal = self.clocks.refusal()
 
     def _give_way(self) -> None:
-        """Take no writes, and serve nothing at all where others do: another process runs as this node."""
+        """Take no writes, and serve nothing at all where others do: another process runs as this node, or it has forked."""
         self._server.write_refusal = self._identity.write_refusal
-        if not self._alone:
-            self.router.halted = f"CLUSTERDOWN {REPLACED}"
+        if self._identity.forked or not self._alone:
+            self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
             self.ring.refuse(refusing=True)
 
     def plan_figures(self, plan: int) -> tuple[int, int, int, int] | None:
@@ -267,12 +270,30 @@ class Sharing:
         """
         if self._identity.rival:
             return REPLACED
+        if self._identity.forked:
+            return FORKED
         missing = self.ring.view.primaries.count(NOBODY)
         if missing == SLOTS and not self.ring.view.version:
-            return "it has not joined the cluster yet"
+            return _NOT_JOINED
         if missing == SLOTS or (missing and not led):
             return f"it answers CLUSTERDOWN: it knows of nobody who serves {missing} of the {SLOTS} slots"
-        return ""
+        return "" if self._alone else self._missing_replicas()
+
+    def _missing_replicas(self) -> str:
+        """Return why this node does not hold its replicas yet; empty if it does."""
+        state = self._state()
+        own = state.members.get(self._identity.node_id)
+        if own is None or own.boot != self._identity.boot:
+            return _NOT_JOINED
+        if state.in_ring(own.node_id):
+            if own.may_be_primary:
+                return ""
+        elif not own.wants_slots:
+            return ""
+        elif state.plan is None:
+            return "it has not been given slots yet"
+        behind = self.replication.catching_up.behind + self.quorum.lacking()
+        return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
 
     def is_in_sync(self) -> bool:
         """Say whether this start of the node holds all that the ring gives it."""

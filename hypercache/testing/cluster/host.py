@@ -28,6 +28,7 @@ class KnownIdentity(msgspec.Struct):
     expected_cluster: int = 0
     clustered: bool = False
     rival: str = ""
+    forked: bool = False
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
         """Belong to a cluster."""

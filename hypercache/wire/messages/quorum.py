@@ -175,3 +175,23 @@ class QuorumLevel(Message, frozen=True, gc=False):
     view: int  # the ring version that the sender goes by
     number: int  # which QuorumRecords that was
     store: str
+
+
+class QuorumPause(Message, frozen=True, gc=False):
+    """Asks a primary to hold back new commands on `quorum` stores, because the sender is about to propose other primaries."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x7B, 0x7C, True
+
+
+class QuorumPaused(Message, frozen=True, gc=False):
+    """The answer to QuorumPause, sent when no reply waits for a majority any more."""
+
+    TYPE = 0x7C
+
+
+class QuorumResume(Message, frozen=True, gc=False):
+    """Ends the sender's QuorumPause once the receiver has applied that ring version; never answered."""
+
+    TYPE = 0x7D
+    PARTS = (u64("view"),)
+    view: int

@@ -125,6 +125,7 @@ class QuorumNode(Node):
             self.peers.router.add(handler)
         self.machine.on_control = self._agreed
         control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.reaches_enough
+        control.hand_over = self.quorum.hand_over
         control.plan_figures = lambda plan: (0, self.quorum.unready(plan), 0, 0)
         # As a node does: where nothing comes, too, time passes in its stores.
         clock: Any = self.clock

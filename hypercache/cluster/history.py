@@ -1,0 +1,55 @@
+"""Detection of two clusters that were founded separately under one configured id (consistency.md, rule 13).
+
+Their Raft logs have different entries at the same index and term, so Raft itself cannot tell them apart. Nodes therefore compare
+their history (`ControlState.history`) in the handshake. It travels at the start of the greeting's nonce: earlier releases treat the
+nonce as opaque, and authentication covers it.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hypercache.limits import FOUNDING_WAIT_SECONDS
+from hypercache.wire.messages import NONCE_BYTES
+
+if TYPE_CHECKING:
+    import random
+
+    from hypercache.config import Settings
+    from hypercache.persistence.identity import Identity
+
+_MARK: Final = b"HIST\0\1"
+_PREFIX: Final = struct.Struct(f">{len(_MARK)}s?Q")
+
+
+class History(NamedTuple):
+    """What a node knows of its cluster's origin."""
+
+    clustered: bool  # whether the cluster has ever had a second member
+    founding: int  # identifies the founding; 0 if unknown
+
+    @classmethod
+    def from_nonce(cls, nonce: bytes) -> History:
+        """Return the history in a peer's nonce. An earlier release sends none, and is assumed to have other members."""
+        mark, clustered, founding = _PREFIX.unpack_from(nonce)
+        return cls(clustered, founding) if mark == _MARK else cls(clustered=True, founding=0)
+
+    def nonce(self, rng: random.Random) -> bytes:
+        """Return a new nonce that carries this history."""
+        return _PREFIX.pack(_MARK, *self) + rng.randbytes(NONCE_BYTES)[_PREFIX.size :]
+
+    def differs_from(self, other: History) -> bool:
+        """Return whether both foundings are known and are not the same."""
+        return 0 != self.founding != other.founding != 0
+
+
+def founding_wait(settings: Settings, identity: Identity) -> float:
+    """Return how many seconds a node listens for members of its cluster before it founds that cluster; 0 for no wait.
+
+    A node with a configured cluster id and an empty data directory may replace a member. The other members then dial its address.
+    """
+    cluster = settings.cluster
+    founds = not (identity.cluster_id or identity.clustered or cluster.join)
+    has_known_address = cluster.listen.rpartition(":")[2] not in ("off", "0")
+    return min(cluster.reconnect_max + 1, FOUNDING_WAIT_SECONDS) if founds and cluster.id and has_known_address else 0.0

@@ -1,0 +1,89 @@
+"""Planned changes of primaries return no errors in stores of level quorum."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hypercache.cluster_state.commands import SetWeight
+from hypercache.limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS, QUORUM_STUCK_LEASES_COUNT
+from tests.replication.quorum.quorums import LEASE_SECONDS, Cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from tests.cluster.network import Network
+
+
+@pytest.fixture
+def cluster(net: Network) -> Cluster:
+    cluster = Cluster(net)
+    cluster.make()
+    return cluster
+
+
+def errors_until(cluster: Cluster, condition: Callable[[], object]) -> list[bytes]:
+    """Keep a write pending at every node until a condition holds; return the error replies."""
+    clients = [(node.client(), b"k%d" % number) for node in cluster.nodes[:3] for number in range(6)]
+    replies: list[bytes] = []
+    deadline = cluster.net.clock.seconds() + 20
+    while not condition() or any(client.waits for client, _ in clients):
+        assert cluster.net.clock.seconds() < deadline
+        for client, key in clients:
+            if not client.waits and not condition():
+                client.send("incr", key)
+        cluster.net.run(0.01)
+        replies += [client.replies() for client, _ in clients]
+    assert any(reply.startswith(b":") for reply in replies)
+    return [reply for reply in replies if b"-" in reply]
+
+
+def test_a_step_down_leaves_no_write_unknown(cluster: Cluster) -> None:
+    node = cluster.primary_of(b"k0")
+    cluster.net.clock.callLater(0.1, node.control.step_back)
+    assert errors_until(cluster, lambda: not any(node.part.primary.owned)) == []
+
+
+def test_the_end_of_a_plan_leaves_no_write_unknown(cluster: Cluster) -> None:
+    node = cluster.primary_of(b"k0")
+    assert node.propose(SetWeight(node.id, 0)).ok
+    assert errors_until(cluster, lambda: not node.agreed.in_ring(node.id)) == []
+
+
+def test_the_return_of_a_primary_leaves_no_write_unknown(cluster: Cluster) -> None:
+    node = cluster.primary_of(b"k0")
+    node.control.is_fit = lambda: False
+    cluster.net.until(lambda: not node.control.vouches)
+    cluster.served()
+    node.control.is_fit = lambda: True
+    assert errors_until(cluster, lambda: any(node.part.primary.owned)) == []
+
+
+def test_a_pause_ends_by_itself_if_the_proposal_gets_no_result(cluster: Cluster) -> None:
+    net, primary = cluster.net, cluster.primary_of(b"k")
+    cluster.others(primary)[0].quorum.hand_over(Deferred)
+    net.until(lambda: primary.quorum.pause.requests)
+    began = net.clock.seconds()
+    assert primary.client().run("set", "k", "v") == b"+OK\r\n"
+    assert net.clock.seconds() - began == pytest.approx(QUORUM_PAUSE_SECONDS, abs=0.3)
+
+
+def test_a_silent_primary_delays_a_handover_only_briefly(cluster: Cluster) -> None:
+    proposer, silent, _ = cluster.nodes
+    cluster.net.cut(proposer, silent)
+    proposed: list[bool] = []
+    proposer.quorum.hand_over(lambda: proposed.append(True) or Deferred())  # type: ignore[func-returns-value]
+    cluster.net.until(lambda: proposed, QUORUM_DRAIN_SECONDS + 0.2)
+
+
+def test_a_store_that_needs_accept_loss_keeps_no_node_out_of_sync(cluster: Cluster) -> None:
+    for node in cluster.nodes:
+        node.kill()
+    for number in (1, 2):
+        cluster.add(number)
+    cluster.net.until(lambda: any(node.control.vouches for node in cluster.nodes[:2]))
+    late = cluster.add(3)
+    cluster.net.until(lambda: late.control.vouches, QUORUM_STUCK_LEASES_COUNT * LEASE_SECONDS + 5)
+    assert b"ACCEPT-LOSS" in late.client().run("get", "k")
