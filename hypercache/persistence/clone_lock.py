@@ -10,7 +10,7 @@ from typing import IO, Final
 _MARK_BYTES: Final = 32
 
 
-def hold_mark(file: IO[bytes], *, anew: bool) -> socket.socket | None:
+def lock_clone_token(file: IO[bytes], *, anew: bool) -> socket.socket | None:
     """Lock a random token that a data directory shares with its copies, until the socket closes or the process ends.
 
     ``file`` stores the token, which is created if missing. ``anew`` forces a new token, for the directory of a new node. Returns

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from hypercache.persistence.disk import DirectoryDisk, Disk
-from hypercache.persistence.raft.records import Fault, read_records
+from hypercache.persistence.raft.records import BadRecord, read_records
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores.records import StoreReader
 from hypercache.persistence.stores.segments import snapshot_name, snapshot_numbers
@@ -32,7 +32,7 @@ def owner_of(data_dir: Path) -> tuple[int, int] | None:
     disk = _disk_at(data_dir / LOG_DIRECTORY)
     if disk is not None:
         for number in reversed(segment_numbers(disk.names())):
-            with suppress(Fault, StopIteration):
+            with suppress(BadRecord, StopIteration):
                 _, head = next(read_records(disk, segment_name(number)))
                 if isinstance(head, LogSegment):
                     return head.node_id, head.cluster_id
@@ -46,7 +46,7 @@ def _stored(data_dir: Path) -> Iterator[object]:
         return
     names = disk.names()
     for name in (*map(snapshot_name, snapshot_numbers(names)), *map(segment_name, segment_numbers(names))):
-        with suppress(Fault):
+        with suppress(BadRecord):
             yield from (found for _, found in StoreReader(disk, name))
 
 

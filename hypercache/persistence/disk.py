@@ -35,7 +35,7 @@ class DeniedError(OSError):
     """The OS denied access to a file (too many open files, read-only directory). Nothing changed, and open files still work."""
 
 
-def refusal(error: OSError, what: str) -> DiskFullError | None:
+def translate_error(error: OSError, what: str) -> DiskFullError | None:
     """Translate an error that changed nothing and may be transient. Return None for any other error."""
     if isinstance(error, DeniedError):
         return NoFileError(f"{what}: {error.strerror}")

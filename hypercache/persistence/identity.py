@@ -11,7 +11,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.persistence.clone_lock import hold_mark
+from hypercache.persistence.clone_lock import lock_clone_token
 from hypercache.persistence.directory_probe import owner_of
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Identity:
             ) from None
         try:
             stored = _read(self._path, node_id, expected_cluster, warn=_log.warn)
-            self._mark = hold_mark(self._lock, anew=stored is None)
+            self._mark = lock_clone_token(self._lock, anew=stored is None)
         except OSError as error:
             self._lock.close()
             raise ConfigurationError(f"{self._lock.name} cannot be written: {error.strerror}") from None
@@ -202,7 +202,7 @@ def _read(path: Path, node_id: int, expected_cluster: int, *, warn: Callable[...
         if stored is None:
             raise ConfigurationError(f"{path} is damaged ({error}); {_way_out(path)}") from None
         if warn is not None:
-            warn("{path} is damaged ({reason}): what its copy says is taken", path=path, reason=str(error))
+            warn("{path} is damaged ({reason}): using its backup copy", path=path, reason=str(error))
     _compare("node.id", node_id, stored.node_id if stored else 0, path.parent)
     _compare("cluster.id", expected_cluster, stored.cluster_id if stored else 0, path.parent)
     return stored

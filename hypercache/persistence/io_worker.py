@@ -113,7 +113,7 @@ class JournalThread:
             try:
                 done(result, failure)
             except Exception:  # noqa: BLE001 - the remaining callbacks must still run
-                self._log.failure("what waited for the disk failed")
+                self._log.failure("a disk I/O callback failed")
 
 
 @implementer(IReadDescriptor)
@@ -165,7 +165,7 @@ class KernelJournal:
         except OSError as error:
             # The file system or the kernel does not support it: fall back to the thread.
             self._unsupported = True
-            self._log.warn("the kernel does not sync the log by itself ({reason}): a thread does", reason=error)
+            self._log.warn("asynchronous fsync is unavailable ({reason}); using a thread", reason=error)
             self._thread.run(partial(os.fdatasync, descriptor), lambda _, failure: self._synced(storage, done, failure))
         else:
             self._syncing = storage, done
@@ -183,7 +183,7 @@ class KernelJournal:
         try:
             done(None, failure)
         except Exception:  # noqa: BLE001 - see `JournalThread`
-            self._log.failure("what waited for the disk failed")
+            self._log.failure("a disk I/O callback failed")
 
     def stop(self) -> None:
         """Wait for the running job, then drop the remaining jobs and callbacks."""

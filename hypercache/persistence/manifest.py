@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from hypercache.errors import LogDamagedError
-from hypercache.persistence.disk import Disk, refusal
+from hypercache.persistence.disk import Disk, translate_error
 
 _READ_BYTES: Final = 1 << 30
 _NUMBER: Final = re.compile(r"\d+")
@@ -94,7 +94,7 @@ class Manifest:
                 if changed != files:
                     self._write(changed)
             except OSError as error:
-                if refusal(error, self.path) is None:
+                if translate_error(error, self.path) is None:
                     raise
                 return False
             self._files = changed

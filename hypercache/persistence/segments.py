@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from hypercache.persistence.disk import AppendFile, DeniedError, Disk, refusal
+from hypercache.persistence.disk import AppendFile, DeniedError, Disk, translate_error
 
 _NAME: Final = re.compile(r"log-(\d{10,})\.hc")
 
@@ -86,7 +86,7 @@ class SegmentedLog:
             file.append(head)
             file.sync()
         except OSError as error:
-            if refusal(error, name) is not None:
+            if translate_error(error, name) is not None:
                 # Leave an empty file, which does not count as a segment and is reused once there is space.
                 file.truncate(0)
                 file.sync()
@@ -116,7 +116,7 @@ class SegmentedLog:
         try:
             file.append(data)
         except OSError as error:
-            if refusal(error, self.name) is None:
+            if translate_error(error, self.name) is None:
                 raise
             file.withdraw(self.end)
             return error
@@ -125,7 +125,7 @@ class SegmentedLog:
 
     def _refuse(self, error: OSError, what: str) -> NoReturn:
         """Raise the translation of a harmless error (see `translate_error`), or else the error itself."""
-        refused = refusal(error, f"{self._disk.path}/{what}")
+        refused = translate_error(error, f"{self._disk.path}/{what}")
         if refused is None:
             raise error
         raise refused from error

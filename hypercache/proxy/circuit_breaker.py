@@ -17,7 +17,7 @@ from hypercache.limits import (
 )
 
 
-class _Trouble(msgspec.Struct):
+class _BreakerState(msgspec.Struct):
     """Breaker state of a failing node."""
 
     since: float  # reactor time at which the first failed request started
@@ -48,7 +48,7 @@ class Breakers:
         self._failures = failures  # consecutive failures that open a breaker; 0 disables them
         self._backoff = Backoff(backoff, max(backoff, backoff_max))
         self._patience = patience  # timeout of the half-open probe, in seconds
-        self.troubles: dict[int, _Trouble] = {}  # nodes that have failed since their last response
+        self.troubles: dict[int, _BreakerState] = {}  # nodes that have failed since their last response
         # `opened`: how often a breaker opened.
         # `refused`: requests rejected by open breakers.
         self.opened = self.refused = 0
@@ -78,7 +78,7 @@ class Breakers:
             return
         trouble = self.troubles.get(node)
         if trouble is None:
-            trouble = self.troubles[node] = _Trouble(began, 0)
+            trouble = self.troubles[node] = _BreakerState(began, 0)
         trouble.since = min(trouble.since, began)
         trouble.failures += 1
         now = self._seconds()

@@ -48,7 +48,7 @@ class ReadMeans(msgspec.Struct):
     recent: RecentKeys | None = None
 
     @property
-    def are_plain(self) -> bool:
+    def is_forward_only(self) -> bool:
         """Whether every read is simply forwarded to its primary."""
         return (self.near, self.filters, self.budget) == (None, None, None) and not self.policies.reads_copies
 
@@ -95,7 +95,7 @@ class Flight:
 
     def put(self, place: int, reply: bytes) -> None:
         """Handle a reply."""
-        self._reads.landed(self, place, reply)
+        self._reads.on_reply(self, place, reply)
 
 
 class _Lane:
@@ -224,14 +224,14 @@ class ProxyReads:
         self.joined += 1
         flight.waiting.append(piece)
 
-    def tried_again(self, flight: Flight) -> None:
+    def mark_retried(self, flight: Flight) -> None:
         """Mark a flight as retried: its node and start time are no longer known."""
         flight.source = None
         flight.asked = 0.0
 
     # Replies
 
-    def landed(self, flight: Flight, place: int, reply: bytes) -> None:
+    def on_reply(self, flight: Flight, place: int, reply: bytes) -> None:
         """Handle the reply to a flight's first or hedged request."""
         if place == _HEDGE:
             if flight.done or reply.startswith(b"-"):
@@ -259,7 +259,7 @@ class ProxyReads:
         try:
             answer = NearReply.parse(reply)
         except MalformedMessageError as fault:
-            _log.error("node {node} answered a read with what is no answer: {fault}", node=flight.node, fault=fault)
+            _log.error("node {node} sent a malformed reply to a read: {fault}", node=flight.node, fault=fault)
             return _INTERNAL_ERROR
         if answer is None:
             return reply
@@ -328,7 +328,7 @@ class ProxyReads:
 
     def _hedge(self, flight: Flight) -> None:
         means = self.means
-        assert means.budget is not None, "nothing is watched without"
+        assert means.budget is not None, "hedges are only scheduled with a budget"
         node = means.choice.another(flight.node, flight.copies, frozenset(flight.copies))
         if not node or not means.budget.spend():
             return

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
     from hypercache.routing.router import Call, Done, Ring
 
-_NO_COPY: Final = "CLUSTERDOWN no other copy of that is asked any more"
+_NO_COPY: Final = "CLUSTERDOWN the hedged read failed"
 
 
 class ProxyRouter(Router):
@@ -58,11 +58,11 @@ class ProxyRouter(Router):
         self.forwarding: ProxyForwarding = ProxyForwarding(
             link_to, self._put_off, breakers=breakers, clock=clock, wrote=self._answered, timeout=timeout, tracer=tracer
         )
-        self._hedges = Forwarding(link_to, _let_go, timeout=timeout)
+        self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._anywhere = anywhere
         self._get = get
         # The batch fast path; None if reads need more than plain forwarding.
-        self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.are_plain else None
+        self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.is_forward_only else None
         self.post = Bundles(self.forwarding, clock, timeout, self.batches).post
         self._followed = _Followed(replicas)
         self.reads = ProxyReads(means, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
@@ -158,7 +158,7 @@ class ProxyRouter(Router):
                 to_primaries.setdefault(primary, []).append(piece)
             elif piece.attempts:
                 if isinstance(piece.sink, Flight):
-                    self.reads.tried_again(piece.sink)
+                    self.reads.mark_retried(piece.sink)
                 to_primaries.setdefault(primary, []).append(piece)
             else:
                 sent = self.reads.serve(session, piece, slot, primary, view, count)
@@ -214,6 +214,6 @@ class _Followed:
         self.waiting = replicas
 
 
-def _let_go(session: Session, pieces: list[Piece]) -> None:
+def _fail_hedge(session: Session, pieces: list[Piece]) -> None:
     """Fail a hedged read instead of retrying it."""
     refuse(pieces, _NO_COPY)

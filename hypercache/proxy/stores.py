@@ -195,7 +195,7 @@ class ProxyMembers:
     def transfer(self, node_id: int, done: Done) -> None:
         """Reply with an error: only the leader can transfer leadership, and a proxy does not know the leader."""
         self._questions.when(
-            lambda _: True, lambda: done(error("ERR to be asked of the leader itself; hypercache status shows who that is"))
+            lambda _: True, lambda: done(error("ERR send this command to the leader; hypercache status shows which node that is"))
         )
 
     def weigh(self, node_id: int, vnodes: int, done: Done) -> None:

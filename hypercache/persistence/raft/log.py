@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hypercache.errors import ConfigurationError, DiskFullError, NoFileError, StorageError
 from hypercache.limits import RAFT_LOOP_WRITE_MAX_BYTES, RAFT_SEGMENT_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, entry_frames
-from hypercache.persistence.raft.recovery import Found, read_log
+from hypercache.persistence.raft.recovery import LogContents, read_log
 from hypercache.persistence.raft.segments import RaftSegments, state_record
 from hypercache.persistence.raft.snapshots import Snapshots
 from hypercache.persistence.raft.terms import Terms
@@ -211,7 +211,7 @@ class RaftStorage:
             except NoFileError as error:
                 # Let the current segment exceed its size until a new one can be created.
                 if not self.denied:
-                    _log.error("{reason}; the log goes on in the file before", reason=error)
+                    _log.error("{reason}; the log continues in the current segment", reason=error)
                 self.denied = str(error)
         frames.append(LogBatch(segments.end).encode_frame())
         segments.append(b"".join(frames))
@@ -231,7 +231,7 @@ class RaftStorage:
 
     def _fail(self, error: BaseException) -> NoReturn:
         self._broken = self._broken or error
-        raise StorageError(f"{self._disk.path} failed ({error}): what it holds is not known, and this process must end") from error
+        raise StorageError(f"{self._disk.path} failed ({error}): its content is unknown, and this process must end") from error
 
 
 def _is_small(readies: Sequence[Ready]) -> bool:
@@ -282,7 +282,7 @@ def open_raft_storage(
 
 
 def _repair(
-    disk: Disk, segments: RaftSegments, snapshots: Snapshots, found: Found, manifest: Manifest | None
+    disk: Disk, segments: RaftSegments, snapshots: Snapshots, found: LogContents, manifest: Manifest | None
 ) -> tuple[RaftStorage, Recovered]:
     # A killed process may have left unsynced directory entries and data.
     disk.sync()
@@ -293,7 +293,7 @@ def _repair(
     # Update the manifest first, to the state after the cleanup.
     if manifest is not None and not manifest.keep(log={segments.name: found.end} if segments.count else {}):
         raise DiskFullError(f"{manifest.path} cannot be written: the disk is full, or read-only")
-    snapshots.name_newest()
+    snapshots.record_newest()
     for number in found.leftovers:
         disk.remove(segment_name(number))
     if snapshots.clear_leftovers() or found.leftovers:

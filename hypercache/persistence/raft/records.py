@@ -24,14 +24,14 @@ ADVICE: Final = "restore the directory from a copy, or remove this node from the
 _READ_BYTES: Final = 1 * MIB
 
 
-class Fault(Exception):  # noqa: N818 - the reader decides whether this is an error or a torn tail
+class BadRecord(Exception):  # noqa: N818 - the reader decides whether this is an error or a torn tail
     """The data at an offset is not a valid record."""
 
-    def __init__(self, offset: int, reason: str, *, sound: bool = False) -> None:
+    def __init__(self, offset: int, reason: str, *, checksum_ok: bool = False) -> None:
         super().__init__(reason)
         self.offset = offset  # file offset in bytes
         self.reason = reason
-        self.sound = sound  # whether the checksum is valid, which rules out a torn write
+        self.checksum_ok = checksum_ok  # whether the checksum is valid, which rules out a torn write
 
 
 def damaged(disk: Disk, name: str, offset: int, reason: str) -> LogDamagedError:
@@ -71,12 +71,12 @@ def read_records(disk: Disk, name: str) -> Iterator[tuple[int, Record]]:
         if len(data) - pos >= HEADER_BYTES:
             magic, version, kind, length, checksum = HEADER.unpack_from(data, pos)
             if magic != MAGIC_NUMBER or version != BASE_VERSION or kind not in RECORD_TYPES or not length:
-                raise Fault(base + pos, "no record of a log begins here")
+                raise BadRecord(base + pos, "no record of a log begins here")
             needed += length
             if len(data) - pos >= needed:
                 payload = data[pos + HEADER_BYTES : pos + needed]
                 if crc32(payload) != checksum:
-                    raise Fault(base + pos, "the checksum of a record is wrong")
+                    raise BadRecord(base + pos, "the checksum of a record is wrong")
                 yield base + pos, _decode(kind, payload, base + pos)
                 pos += needed
                 continue
@@ -84,7 +84,7 @@ def read_records(disk: Disk, name: str) -> Iterator[tuple[int, Record]]:
         block = disk.read(name, base + len(data), max(_READ_BYTES, needed - len(data)))
         if not block:
             if data:
-                raise Fault(base, "the last record is cut short")
+                raise BadRecord(base, "the last record is cut short")
             return
         data += block
 
@@ -94,7 +94,7 @@ def _decode(kind: int, payload: bytes, offset: int) -> Record:
     try:
         record, end = cls.read_entry(payload, 0)
     except MalformedMessageError as error:
-        raise Fault(offset, f"a record is malformed ({error})", sound=True) from None
+        raise BadRecord(offset, f"a record is malformed ({error})", checksum_ok=True) from None
     if end != len(payload):
-        raise Fault(offset, f"a {cls.__name__} of {len(payload)} bytes should have {end}", sound=True)
+        raise BadRecord(offset, f"a {cls.__name__} of {len(payload)} bytes should have {end}", checksum_ok=True)
     return record

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.errors import ConfigurationError
-from hypercache.persistence.raft.records import BATCH_END_BYTES, Fault, Record, damaged, read_records
+from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord, Record, damaged, read_records
 from hypercache.persistence.raft.terms import Terms
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.torn_tail import is_torn
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.disk import Disk
 
 
-class Found(msgspec.Struct):
+class LogContents(msgspec.Struct):
     """The result of reading a log."""
 
     segments: list[tuple[int, int]]  # number and previous index of each live segment, ascending
@@ -31,7 +31,7 @@ class Found(msgspec.Struct):
     begin: int = 0  # offset of the unterminated batch; equals ``end`` if there is none
 
 
-def read_log(disk: Disk, cluster_id: int, node_id: int, snapshot: SnapshotMeta | None) -> Found:
+def read_log(disk: Disk, cluster_id: int, node_id: int, snapshot: SnapshotMeta | None) -> LogContents:
     """Read a log without changing it.
 
     ``snapshot`` is the newest snapshot, if any. Raises LogDamagedError if the log is corrupt or incomplete, ConfigurationError if
@@ -47,9 +47,9 @@ class _Reader:
         self._node_id = node_id
         self._snapshot = snapshot
         self._covered = snapshot.index if snapshot else 0
-        self._found = Found([], [], HardState(), Terms(0, 0), [])
+        self._found = LogContents([], [], HardState(), Terms(0, 0), [])
 
-    def read(self) -> Found:
+    def read(self) -> LogContents:
         disk, found = self._disk, self._found
         numbers = segment_numbers(disk.names())
         if numbers and not self._has_header(numbers[-1]):
@@ -63,7 +63,7 @@ class _Reader:
         start = max((index for index, (_, head) in enumerate(heads) if head.prev_index <= self._covered), default=-1)
         if start < 0:
             number, head = heads[0]
-            reason = f"the segment before it is missing: it begins behind entry {head.prev_index}"
+            reason = f"the segment before it is missing: it begins after entry {head.prev_index}"
             reason += f", and the snapshot ends with entry {self._covered}" if self._snapshot else ", and there is no snapshot"
             raise damaged(disk, segment_name(number), 0, reason)
         kept = heads[start:]
@@ -83,16 +83,16 @@ class _Reader:
                 read += 1
                 if read == 2:
                     return True
-            fault = Fault(0, "")
-        except Fault as found:
+            fault = BadRecord(0, "")
+        except BadRecord as found:
             fault = found
         self._require_torn(number, 0, fault)
         return False
 
-    def _require_torn(self, number: int, begin: int, fault: Fault) -> None:
+    def _require_torn(self, number: int, begin: int, fault: BadRecord) -> None:
         name = segment_name(number)
         rest = self._disk.read(name, begin, self._disk.size(name))
-        if fault.sound or not is_torn(rest, begin, fault.offset - begin):
+        if fault.checksum_ok or not is_torn(rest, begin, fault.offset - begin):
             raise damaged(self._disk, name, fault.offset, fault.reason)
 
     def _head(self, number: int) -> LogSegment:
@@ -100,7 +100,7 @@ class _Reader:
         name = segment_name(number)
         try:
             _, record = next(read_records(self._disk, name), (0, None))
-        except Fault as fault:
+        except BadRecord as fault:
             raise damaged(self._disk, name, fault.offset, fault.reason) from None
         if not isinstance(record, LogSegment) or record.number != number:
             raise damaged(self._disk, name, 0, f"it does not begin as segment {number}")
@@ -121,7 +121,7 @@ class _Reader:
             found.terms = Terms(head.prev_index, head.prev_term)
             found.entries.clear()
         offset = begin = 0
-        bad: Fault | None = None
+        bad: BadRecord | None = None
         try:
             for offset, record in read_records(self._disk, name):
                 if isinstance(record, LogBatch):
@@ -129,7 +129,7 @@ class _Reader:
                     begin = offset + BATCH_END_BYTES
                 elif offset:
                     self._take(offset, record)
-        except Fault as fault:
+        except BadRecord as fault:
             bad = fault
         size = self._disk.size(name)
         end = bad.offset if bad else size
@@ -145,12 +145,12 @@ class _Reader:
         found = self._found
         if isinstance(record, LogState):
             if record.term < found.state.term:
-                raise Fault(offset, f"the term falls from {found.state.term} to {record.term}", sound=True)
+                raise BadRecord(offset, f"the term falls from {found.state.term} to {record.term}", checksum_ok=True)
             found.state = HardState(record.term, record.vote, max(record.commit, found.state.commit))
         elif isinstance(record, AppendEntries):
             self._apply_entries(offset, record)
         else:
-            raise Fault(offset, "the beginning of a segment inside of one", sound=True)
+            raise BadRecord(offset, "a segment header inside a segment", checksum_ok=True)
 
     def _apply_entries(self, offset: int, record: AppendEntries) -> None:
         found, terms = self._found, self._found.terms
@@ -160,8 +160,8 @@ class _Reader:
             terms = found.terms = Terms(prev, record.prev_log_term)
             found.entries.clear()
         if not entries or prev > terms.last or terms.at(prev) != record.prev_log_term:
-            reason = f"entries behind {prev} of term {record.prev_log_term}, where the log ends with {terms.last}"
-            raise Fault(offset, reason, sound=True)
+            reason = f"entries after {prev} of term {record.prev_log_term}, where the log ends with {terms.last}"
+            raise BadRecord(offset, reason, checksum_ok=True)
         terms.replace(prev + 1, entries)
         covered = self._covered
         if prev >= covered:
@@ -177,7 +177,7 @@ class _Reader:
 
 def _require_begin(offset: int, record: LogBatch, begin: int) -> None:
     if record.begin != begin:
-        raise Fault(offset, f"a batch that began at {begin} ends as one from {record.begin}", sound=True)
+        raise BadRecord(offset, f"a batch that began at {begin} ends as one from {record.begin}", checksum_ok=True)
 
 
 def _consecutive_tail(numbers: list[int]) -> list[int]:

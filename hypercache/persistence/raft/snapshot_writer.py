@@ -16,7 +16,7 @@ FIXED_BYTES: Final = HEADER_BYTES + len(InstallSnapshot(0, 0, 0, 0, 0, False, b"
 """Size of a frame without its data."""
 
 
-class Places(msgspec.Struct):
+class FrameIndex(msgspec.Struct):
     """Index of a snapshot file's frames, which are contiguous."""
 
     offsets: list[int] = msgspec.field(default_factory=list)  # stream offset of each frame's data, ascending
@@ -27,7 +27,7 @@ class Places(msgspec.Struct):
         self.offsets.append(self.size)
         self.size += size
 
-    def place(self, number: int) -> tuple[int, int]:
+    def locate(self, number: int) -> tuple[int, int]:
         """Return a frame's file offset and length in bytes."""
         start = self.offsets[number]
         stop = self.offsets[number + 1] if number + 1 < len(self.offsets) else self.size
@@ -42,7 +42,7 @@ class SnapshotWriter:
         self.name = name
         self.index = index
         self.term = term
-        self.places = Places()
+        self.frame_index = FrameIndex()
         self.whole = False  # whether the last frame has been written
         self._file = disk.create(name)
         self._unsynced_bytes = 0
@@ -52,9 +52,9 @@ class SnapshotWriter:
         for start in range(0, len(data), RAFT_CHUNK_BYTES) if len(data) > RAFT_CHUNK_BYTES else (0,):
             piece = data[start : start + RAFT_CHUNK_BYTES]
             last = done and start + RAFT_CHUNK_BYTES >= len(data)
-            frame = InstallSnapshot(0, 0, self.index, self.term, self.places.size, last, piece).encode_frame()
+            frame = InstallSnapshot(0, 0, self.index, self.term, self.frame_index.size, last, piece).encode_frame()
             self._file.append(frame)
-            self.places.add(len(piece))
+            self.frame_index.add(len(piece))
             self._unsynced_bytes += len(frame)
         self.whole = done
         # Sync regularly: otherwise a concurrent sync of the log would wait for all this dirty data.
@@ -64,7 +64,7 @@ class SnapshotWriter:
 
     def truncate(self, frames: int) -> None:
         """Keep only the first ``frames`` frames, dropping any partial one. Raises OSError on failure."""
-        frame_index = self.places
+        frame_index = self.frame_index
         self.whole = self.whole and frames == len(frame_index.offsets)
         if frames < len(frame_index.offsets):
             frame_index.size = frame_index.offsets[frames]

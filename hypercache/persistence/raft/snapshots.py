@@ -14,9 +14,9 @@ import msgspec
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES
-from hypercache.persistence.disk import DeniedError, Disk, refusal
+from hypercache.persistence.disk import DeniedError, Disk, translate_error
 from hypercache.persistence.raft.records import damaged
-from hypercache.persistence.raft.snapshot_writer import FIXED_BYTES, Places, SnapshotWriter, chunked
+from hypercache.persistence.raft.snapshot_writer import FIXED_BYTES, FrameIndex, SnapshotWriter, chunked
 from hypercache.raft import Chunk, SnapshotMeta, snapshot_header, split_stream
 from hypercache.wire.header import BASE_VERSION, HEADER, MAGIC_NUMBER
 from hypercache.wire.messages import InstallSnapshot
@@ -35,7 +35,7 @@ PART_SUFFIX: Final = ".part"
 class _Snapshot(msgspec.Struct, frozen=True):
     meta: SnapshotMeta
     name: str
-    places: Places
+    frame_index: FrameIndex
 
 
 class Snapshots:
@@ -77,7 +77,7 @@ class Snapshots:
             for chunk, last in chunked(chain((snapshot_header(meta.configuration),), stream)):
                 writer.append(chunk, done=last)
         except OSError as error:
-            refused = refusal(error, f"{self._disk.path}: a snapshot cannot be written")
+            refused = translate_error(error, f"{self._disk.path}: a snapshot cannot be written")
             if refused is None:
                 raise
             if writer is not None:
@@ -100,7 +100,7 @@ class Snapshots:
             for chunk in chunks:
                 self._take(chunk)
         except OSError as error:
-            refused = refusal(error, f"{self._disk.path}: a snapshot from the leader cannot be written")
+            refused = translate_error(error, f"{self._disk.path}: a snapshot from the leader cannot be written")
             if refused is None:
                 raise
             raise refused from error
@@ -108,7 +108,7 @@ class Snapshots:
     def mark(self) -> tuple[SnapshotWriter | None, int]:
         """Return the progress of the incoming snapshot, for `rewind`."""
         writer = self._incoming
-        return writer, len(writer.places.offsets) if writer else 0
+        return writer, len(writer.frame_index.offsets) if writer else 0
 
     def rewind(self, mark: tuple[SnapshotWriter | None, int]) -> None:
         """Discard the chunks received since a mark."""
@@ -137,16 +137,16 @@ class Snapshots:
         Raises LogDamagedError if the frame is corrupt, and OSError if it cannot be read.
         """
         newest = self._newest
-        if newest is None or newest.meta.index != index or offset >= newest.places.size:
+        if newest is None or newest.meta.index != index or offset >= newest.frame_index.size:
             return None
-        number = bisect_right(newest.places.offsets, offset) - 1
+        number = bisect_right(newest.frame_index.offsets, offset) - 1
         try:
             frame = self._frame(newest, number)
         except (FileNotFoundError, DeniedError):
             return None
-        start = offset - newest.places.offsets[number]
+        start = offset - newest.frame_index.offsets[number]
         data = frame.data[start : start + max_bytes]
-        return data, offset + len(data) == newest.places.size
+        return data, offset + len(data) == newest.frame_index.size
 
     def load(self) -> Iterator[bytes]:
         """Yield the newest snapshot's data after its header, frame by frame. The file is not removed meanwhile.
@@ -159,7 +159,7 @@ class Snapshots:
                 return
             self._loading[snapshot.name] = self._loading.get(snapshot.name, 0) + 1
         try:
-            for number in range(len(snapshot.places.offsets)):
+            for number in range(len(snapshot.frame_index.offsets)):
                 data = self._frame(snapshot, number).data
                 if not number:
                     data = data[split_stream(data)[1] :]
@@ -187,7 +187,7 @@ class Snapshots:
             self._abandon_incoming()
             self._incoming = SnapshotWriter(self._disk, _INCOMING_NAME, chunk.index, chunk.term)
         writer = self._incoming
-        if writer is None or (writer.index, writer.term, writer.places.size) != (chunk.index, chunk.term, chunk.offset):
+        if writer is None or (writer.index, writer.term, writer.frame_index.size) != (chunk.index, chunk.term, chunk.offset):
             # A retry after a full disk, of a snapshot that has since been abandoned for another.
             self._abandon_incoming()
             return
@@ -209,11 +209,11 @@ class Snapshots:
             name = f"snapshot-{meta.index}-{meta.term}.hc"
             self._disk.replace(writer.name, name)
             self._disk.sync()
-            self._newest = _Snapshot(meta, name, writer.places)
-            self.name_newest()
+            self._newest = _Snapshot(meta, name, writer.frame_index)
+            self.record_newest()
             self._remove_older()
 
-    def name_newest(self) -> None:
+    def record_newest(self) -> None:
         """Record the newest snapshot in the manifest."""
         if self._manifest is not None:
             newest = self._newest
@@ -234,7 +234,7 @@ class Snapshots:
 
     def _open(self, index: int, term: int, name: str) -> _Snapshot:
         """Index a snapshot's frames by their headers, and read the configuration from the first."""
-        frame_index = Places()
+        frame_index = FrameIndex()
         pos, size = 0, self._disk.size(name)
         done = False
         while pos < size and not done:
@@ -263,7 +263,7 @@ class Snapshots:
         return _Snapshot(SnapshotMeta(index, term, configuration), name, frame_index)
 
     def _frame(self, snapshot: _Snapshot, number: int) -> InstallSnapshot:
-        pos, size = snapshot.places.place(number)
+        pos, size = snapshot.frame_index.locate(number)
         data = self._disk.read(snapshot.name, pos, size)
         reason = "a record of the snapshot is cut short"
         if len(data) == size:

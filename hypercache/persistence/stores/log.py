@@ -153,7 +153,7 @@ class StoreLog(Sink):
             self._waiting.append(done)
             self._changes.poke()
 
-    def turn_over(self, done: Callable[[int, str], None]) -> None:
+    def rotate(self, done: Callable[[int, str], None]) -> None:
         """Rotate to a new segment as soon as possible.
 
         ``done`` gets the new segment's number once all earlier changes are in the previous segments, or 0 and the reason if
@@ -240,14 +240,14 @@ class StoreLog(Sink):
                 segments.append_unsynced(batch)
             except Exception as fault:  # noqa: BLE001 - handled like an error from the journal
                 error = fault
-            self._settle(error)
+            self._on_write_result(error)
 
     def _written(self, _: object, error: BaseException | None) -> None:
         self._busy = False
-        self._settle(error)
+        self._on_write_result(error)
         self._advance()
 
-    def _settle(self, error: BaseException | None) -> None:
+    def _on_write_result(self, error: BaseException | None) -> None:
         """Handle the result of writing a batch."""
         if error is None:
             self.batches += 1
@@ -280,19 +280,19 @@ class StoreLog(Sink):
     def _on_segment_denied(self, error: NoFileError) -> None:
         """Keep writing to the current segment, and retry creating a new one later."""
         if not self.fault:
-            _log.error("{reason}; the log goes on in the file before, and this is tried again", reason=error)
+            _log.error("{reason}; the log continues in the current segment; will retry", reason=error)
         self.fault = str(error)
         self._next_segment_at = self._clock.seconds() + PERSIST_RETRY_SECONDS
 
     def _on_segment_created(self) -> None:
         if self.fault and not self.full:
             self.fault = ""
-            _log.info("the log of the stores has another file")
+            _log.info("the log of the stores has a new segment")
 
     def _on_disk_full(self, error: DiskFullError) -> None:
         """Fail the waiters, and retry the same batch later."""
         if not self.full:
-            _log.error("{reason}; what changes is kept in memory until there is room", reason=error)
+            _log.error("{reason}; changes are kept in memory until there is space", reason=error)
         self.full = True
         self.fault = str(error)
         refused = self._awaited + self._waiting
@@ -360,7 +360,7 @@ class StoreLog(Sink):
 
         def ended(_: object, error: BaseException | None) -> None:
             if error is not None:
-                _log.error("the log of the stores was not ended as meant: {reason}", reason=error)
+                _log.error("the log of the stores was not closed cleanly: {reason}", reason=error)
             if stopped is not None:
                 stopped()
 
@@ -392,7 +392,7 @@ def _batches(
             batch.flush(name, store.floor)
         changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())
         while True:
-            special = batch.put_held(store, name, changes)
+            special = batch.put_changed(store, name, changes)
             if special is not None:
                 _add(batch, store, name, *special, acknowledged)
             if batch.size >= PERSIST_BATCH_BYTES:

@@ -18,7 +18,7 @@ from hypercache.core import COMPILED
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, PERSIST_BATCH_BYTES, PERSIST_PART_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
-from hypercache.persistence.raft.records import Fault
+from hypercache.persistence.raft.records import BadRecord
 from hypercache.resp.replies import bulks
 from hypercache.wire import Operation
 from hypercache.wire.events import Extended
@@ -99,7 +99,7 @@ class Batch:
         else:
             self._add(_SET, ttl, store, key, value, stamp)
 
-    def put_copied(self, store: bytes, copy: Frozen, limit: int) -> list[Row] | None:
+    def put_frozen(self, store: bytes, copy: Frozen, limit: int) -> list[Row] | None:
         """Add about ``limit`` records from a frozen table, or fewer if the batch fills up.
 
         Returns the records that the caller must add individually, or None at the end.
@@ -111,7 +111,7 @@ class Batch:
         self._add_frames(frames, count)
         return rows if rows or count else None
 
-    def put_held(self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]]) -> tuple[bytes, Change] | None:
+    def put_changed(self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]]) -> tuple[bytes, Change] | None:
         """Add the current records of changed keys until the batch is full.
 
         Returns the first key that the caller must handle itself, with its change, or None.
@@ -237,7 +237,7 @@ class StoreReader:
                 yield offset, run or self.take()
             elif not self.read_on(needed):
                 if self.at < len(self.data):
-                    raise Fault(offset, "the last record is cut short")
+                    raise BadRecord(offset, "the last record is cut short")
                 return
 
     def take(self) -> list[Extended] | Mark:
@@ -246,7 +246,7 @@ class StoreReader:
         stop = self.at + HEADER_BYTES + length
         payload = self.data[self.at + HEADER_BYTES : stop]
         if crc32(payload) != checksum:
-            raise Fault(self.offset, "the checksum of a record is wrong")
+            raise BadRecord(self.offset, "the checksum of a record is wrong")
         found = _decoded(version, kind, payload, self.offset)
         self.at = stop
         return found
@@ -264,7 +264,7 @@ class StoreReader:
             return HEADER_BYTES
         magic, version, kind, length, _ = HEADER.unpack_from(self.data, self.at)
         if magic != MAGIC_NUMBER or (version, kind) not in KINDS or not 0 < length <= PERSIST_RECORD_MAX_BYTES:
-            raise Fault(self.offset, "no record of a store begins here")
+            raise BadRecord(self.offset, "no record of a store begins here")
         return HEADER_BYTES + int(length)
 
 
@@ -276,7 +276,7 @@ def _decoded(version: int, kind: int, payload: bytes, offset: int) -> list[Exten
         cls = _MARKS[kind]
         mark, end = cls.read_entry(payload, 0)
     except MalformedMessageError as error:
-        raise Fault(offset, f"a record is malformed ({error})", sound=True) from None
+        raise BadRecord(offset, f"a record is malformed ({error})", checksum_ok=True) from None
     if end != len(payload):
-        raise Fault(offset, f"a {cls.__name__} of {len(payload)} bytes should have {end}", sound=True)
+        raise BadRecord(offset, f"a {cls.__name__} of {len(payload)} bytes should have {end}", checksum_ok=True)
     return mark

@@ -13,7 +13,7 @@ from hypercache.changes.stamps import deadline_of
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
 from hypercache.limits import PERSIST_WHOLE_BYTES
-from hypercache.persistence.raft.records import BATCH_END_BYTES, Fault
+from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores.records import (
     BASE,
@@ -55,7 +55,7 @@ _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 
 
-class FilledStore(Protocol):
+class RecoverableStore(Protocol):
     """The subset of `hypercache.store.Store` that recovery uses. Its clock is frozen meanwhile, so nothing expires.
 
     The compiled core writes to the table directly, with the same effect as these methods.
@@ -91,10 +91,10 @@ class FilledStore(Protocol):
         """Lower all stamps above a limit."""
 
 
-class FilledStores(Protocol):
+class RecoverableStores(Protocol):
     """Provides the stores to recover into."""
 
-    def fill(self, name: str) -> FilledStore | None:
+    def fill(self, name: str) -> RecoverableStore | None:
         """Return a store by name, creating it if needed, or None if no more stores are allowed."""
 
 
@@ -106,7 +106,7 @@ class StoreRecovery:
     """
 
     def __init__(
-        self, disk: Disk, node_id: int, boot: int, stores: FilledStores, replay: Replay, manifest: Manifest | None = None
+        self, disk: Disk, node_id: int, boot: int, stores: RecoverableStores, replay: Replay, manifest: Manifest | None = None
     ) -> None:
         self._disk = disk
         self._node_id = node_id
@@ -114,7 +114,7 @@ class StoreRecovery:
         self._stores = stores
         self._replay = replay
         self._manifest = manifest
-        self._by_name: dict[str, FilledStore] = {}
+        self._by_name: dict[str, RecoverableStore] = {}
         # The newest snapshot's number, the files that it makes obsolete, and a segment whose header was never written.
         self._base = 0
         self._leftovers: list[str] = []
@@ -181,7 +181,7 @@ class StoreRecovery:
             last.close()
         self._remove(self._leftovers)
         if not self._update_manifest() and (self._cut is not None or self._unbegun):
-            raise DiskFullError(f"{self._disk.path}: what a crash left cannot be put right: the disk is full, or read-only")
+            raise DiskFullError(f"{self._disk.path}: cannot repair the log after a crash: the disk is full, or read-only")
         self._remove(self._unbegun)
         if self._cut is not None:
             name, end, begin = self._cut
@@ -231,12 +231,12 @@ class StoreRecovery:
                 else:
                     ended = found.kind == END
                 self.bytes_read = reader.offset
-        except Fault as fault:
+        except BadRecord as fault:
             raise self._damaged(name, fault.offset, fault.reason) from None
         if head is None or not done:
             raise self._damaged(name, self.snapshot_bytes, "the end of the snapshot is missing")
         if head.kind == BASE and not followed:
-            raise self._damaged(segment_name(number), 0, "the log is missing that the snapshot is followed by")
+            raise self._damaged(segment_name(number), 0, "the log that follows the snapshot is missing")
         if head.kind == SNAPSHOT:
             # Writes after this snapshot were not logged, so its synced epochs prove nothing.
             self.levels.clear()
@@ -252,8 +252,8 @@ class StoreRecovery:
                 marks += not isinstance(found, list)
                 if marks == 2:
                     return True
-            fault = Fault(0, "")
-        except Fault as found_fault:
+            fault = BadRecord(0, "")
+        except BadRecord as found_fault:
             fault = found_fault
         self._require_torn(name, 0, fault)
         return False
@@ -268,7 +268,7 @@ class StoreRecovery:
         batch: list[tuple[int, list[Extended]]] = []
         before, ended = self._last, self._ended
         self._ended = False
-        fault: Fault | None = None
+        fault: BadRecord | None = None
         reader = StoreReader(self._disk, name)
         try:
             for offset, found in reader:
@@ -282,7 +282,7 @@ class StoreRecovery:
                         if before is not None and before.boot != head.boot and not _has_all_acknowledged(before, ended, head.boot):
                             self.levels.clear()
                     else:
-                        _require(found.kind == END, offset, "the beginning of a file inside of one")
+                        _require(found.kind == END, offset, "a file header inside a file")
                         self._ended = True
                 else:
                     _require(durable <= found.begin <= end, offset, f"a batch says that {found.begin} bytes of {end} are durable")
@@ -293,7 +293,7 @@ class StoreRecovery:
                         durable = yield from self._load_batches(reader, base, durable)
                     end = reader.offset
                     self.bytes_read = base + end
-        except Fault as raised:
+        except BadRecord as raised:
             fault = raised
         self.segments.append((number, end))
         if fault is None and end == size and head is not None:
@@ -325,14 +325,14 @@ class StoreRecovery:
         if head.format != FORMAT:
             raise ConfigurationError(f"{self._disk.path}/{name} has format {head.format}, and this version reads {FORMAT}")
         if head.kind not in kinds or head.number != number:
-            raise Fault(0, f"it does not begin as {name} does", sound=True)
+            raise BadRecord(0, f"it does not begin as {name} does", checksum_ok=True)
         self.stamp = max(self.stamp, head.hlc << 64)
         return head
 
-    def _require_torn(self, name: str, begin: int, fault: Fault) -> bytes:
+    def _require_torn(self, name: str, begin: int, fault: BadRecord) -> bytes:
         """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError."""
         rest = self._disk.read(name, begin, self._disk.size(name))
-        if fault.sound or not is_unsynced(rest, begin, fault.offset - begin, KINDS):
+        if fault.checksum_ok or not is_unsynced(rest, begin, fault.offset - begin, KINDS):
             raise self._damaged(name, fault.offset, fault.reason)
         return rest
 
@@ -392,7 +392,7 @@ class StoreRecovery:
             message: ReplicateData = event.message  # type: ignore[assignment]
             stamp = extension.stamp
             if not stamp or (first is not None and extension.exchange != first + index):
-                raise Fault(offset, f"record {index} of the run is not the one that belongs there", sound=True)
+                raise BadRecord(offset, f"record {index} of the run is out of sequence", checksum_ok=True)
             if stamp > self.stamp:
                 self.stamp = stamp
             store = self._by_name.get(message.store)
@@ -410,7 +410,7 @@ class StoreRecovery:
                 try:
                     self._apply_rare(offset, store, message, stamp, extension.more)
                 except MalformedMessageError as error:
-                    raise Fault(offset, str(error), sound=True) from None
+                    raise BadRecord(offset, str(error), checksum_ok=True) from None
             if not index % _STEP_COUNT:
                 self._forget_received()
                 yield
@@ -418,7 +418,7 @@ class StoreRecovery:
         self._forget_received()
         yield
 
-    def _apply_rare(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, more: More | None) -> None:
+    def _apply_rare(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, more: More | None) -> None:
         operation, key = message.operation, message.key
         sets = operation in SETS and (more is None or more.part is not None or more.version_vector is not None)
         if operation == _APPLY and more is not None and more.follows:
@@ -441,11 +441,11 @@ class StoreRecovery:
         elif operation == _DELETE:
             store.apply_delete(key, stamp)
         else:
-            raise Fault(offset, f"operation {operation} is none that a store's log has", sound=True)
+            raise BadRecord(offset, f"operation {operation} is not valid in a store's log", checksum_ok=True)
         if more is not None and more.version_vector is not None:
             store.restore_vector(key, stamp, more.version_vector)
 
-    def _apply_command(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int) -> None:
+    def _apply_command(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
         value = message.value
         if value == FLUSH_COMMAND:
             store.apply_flush(stamp)
@@ -462,9 +462,9 @@ class StoreRecovery:
         elif levels is not None:
             self.levels.setdefault(message.store, FoundLevels(store.created, {})).slots.update(levels)
         else:
-            raise Fault(offset, "a command that no store's log has", sound=True)
+            raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)
 
-    def _add_chunk(self, offset: int, store: FilledStore, message: ReplicateData, stamp: int, part: Part) -> None:
+    def _add_chunk(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, part: Part) -> None:
         """Reassemble a value from consecutive chunks."""
         parts = self._parts
         if not part.offset:
@@ -474,14 +474,14 @@ class StoreRecovery:
             or (parts.key, parts.stamp, parts.total, len(parts.data)) != (message.key, stamp, part.total, part.offset)
             or part.offset + len(message.value) > part.total
         ):
-            raise Fault(offset, "a part of a value that does not follow the one before", sound=True)
+            raise BadRecord(offset, "a chunk of a value is out of sequence", checksum_ok=True)
         parts.data += message.value
         if len(parts.data) == part.total:
             self._parts = None
             value = value_set(replace(message, value=bytes(parts.data)))
             store.apply_put(parts.key, value, deadline_of(message.ttl, stamp), stamp)
 
-    def _find(self, name: str) -> FilledStore | None:
+    def _find(self, name: str) -> RecoverableStore | None:
         store = self._stores.fill(name)
         if store is not None:
             self._by_name[name] = store
@@ -502,7 +502,7 @@ def _has_all_acknowledged(last: StoreFile, ended: bool, boot: int) -> bool:
 def _require(condition: bool, offset: int, reason: str) -> None:
     """Reject a record that has a valid checksum but is out of place."""
     if not condition:
-        raise Fault(offset, reason, sound=True)
+        raise BadRecord(offset, reason, checksum_ok=True)
 
 
 class _Parts(msgspec.Struct):

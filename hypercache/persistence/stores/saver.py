@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from hypercache.changes.dispatcher import Sink
 from hypercache.errors import ConfigurationError
 from hypercache.limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
-from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_pieces, snapshot_fault
+from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_pieces, snapshot_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -173,7 +173,7 @@ class Saver(Sink):
                     self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._settle)
                     return
         if self._log is not None:
-            self._log.turn_over(self._on_rotated)
+            self._log.rotate(self._on_rotated)
         else:
             self._begin(self._number)
 
@@ -194,7 +194,7 @@ class Saver(Sink):
 
     def _on_written(self, _: object, error: BaseException | None) -> None:
         if error is not None:
-            self._give_up(error)
+            self._abort(error)
         else:
             self._step()
 
@@ -215,7 +215,7 @@ class Saver(Sink):
     def _finished(self, _: object, error: BaseException | None) -> None:
         file = self._file
         if error is not None or file is None:
-            self._give_up(error)
+            self._abort(error)
             return
         self.saves += 1
         self.saved_ms = self._begun_ms
@@ -225,9 +225,9 @@ class Saver(Sink):
             self._log.drop_before(self._number)
         self._end(None)
 
-    def _give_up(self, error: BaseException | None) -> None:
+    def _abort(self, error: BaseException | None) -> None:
         """Remove the partial file. The previous snapshot remains."""
-        failure = snapshot_fault(self._disk, error) if isinstance(error, OSError) else error
+        failure = snapshot_error(self._disk, error) if isinstance(error, OSError) else error
         file, self._pieces = self._file, iter(())
         assert file is not None, "a snapshot is under way"
         self._journal.run(file.abandon, lambda _, __: self._end(str(failure)))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import StorageError
 from hypercache.limits import PERSIST_BATCH_BYTES, PERSIST_SNAPSHOT_SYNC_BYTES
-from hypercache.persistence.disk import AppendFile, DeniedError, Disk, refusal
+from hypercache.persistence.disk import AppendFile, DeniedError, Disk, translate_error
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores.records import BASE, END, FORMAT, SNAPSHOT, Batch
 from hypercache.persistence.stores.segments import NO, PART_NAME, snapshot_name, snapshot_numbers
@@ -99,10 +99,10 @@ class SnapshotFile:
         return StoreFile(kind, NO, FORMAT, self._node_id, self._boot, self._number, hlc).encode_frame()
 
 
-def snapshot_fault(disk: Disk, error: OSError) -> StorageError:
+def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     """Return the error for a failed snapshot. The previous snapshot remains."""
     what = f"{disk.path}: a snapshot could not be written"
-    return refusal(error, what) or StorageError(f"{what}: {error}")
+    return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
 def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
@@ -139,7 +139,7 @@ def _pieces(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
         store, copy, vectors, _, _ = frozen.pop()
         name = store.name.encode()
         while True:
-            rows = batch.put_copied(name, copy, _STEP_COUNT) if vectors is None else copy.take(_STEP_COUNT) or None
+            rows = batch.put_frozen(name, copy, _STEP_COUNT) if vectors is None else copy.take(_STEP_COUNT) or None
             if rows is None:
                 break
             for key, value, deadline, stamp in rows:

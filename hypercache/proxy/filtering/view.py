@@ -43,7 +43,7 @@ class _PeerFilter(msgspec.Struct):
     filter: ReceivedFilter
     sequence: int = 0  # sequence number of the last update
     trusted_until: float = _NEVER  # reactor time until which it may be used
-    wished: float = _NEVER  # when a full copy was last requested
+    requested_at: float = _NEVER  # when a full copy was last requested
     refused: bool = False  # dropped for exceeding the memory limit; not requested again
 
 
@@ -180,6 +180,6 @@ class FilterView:
 
     def _request_full_copy(self, link: PeerLink, store: str, peer_filter: _PeerFilter) -> None:
         now = self._seconds()
-        if link.usable and now - peer_filter.wished >= FILTER_WHOLE_SECONDS:
-            peer_filter.wished = now
+        if link.usable and now - peer_filter.requested_at >= FILTER_WHOLE_SECONDS:
+            peer_filter.requested_at = now
             link.send(FilterUpdate(0, AGAIN, store, b""))

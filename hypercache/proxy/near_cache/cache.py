@@ -42,10 +42,10 @@ class NearReply(msgspec.Struct, frozen=True, gc=False):
             head, view, sequence, left, _ = data.split(b"\r\n", 4)
             offset = len(head) + len(view) + len(sequence) + len(left) + 8
             if head != b"*4" or reply_end(data, offset) != len(data):
-                raise MalformedMessageError("that is no answer for a near cache")
+                raise MalformedMessageError("malformed near-cache reply")
             return cls(int(view[1:]), int(sequence[1:]), int(left[1:]), data[offset:])
         except ValueError:
-            raise MalformedMessageError("that is no answer for a near cache") from None
+            raise MalformedMessageError("malformed near-cache reply") from None
 
 
 class NearCache:

@@ -82,7 +82,7 @@ class NearPusher(Sink):
         """Return a tracker for the reads of another node's tracking clients."""
         return LinkReads(self, peer, tells_own=tells_own)
 
-    def run_untold(self, peer: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
+    def run_without_invalidation(self, peer: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
         """Run a forwarded command without sending its node invalidations for ``keys``."""
         # Earlier changes by other clients must still be reported.
         self._changes.drain()
@@ -262,7 +262,7 @@ class LinkReads:
         """Run a command and track the keys that it reads."""
         if self._tells_own and "readonly" not in entry.flags:
             keys = frozenset([request[index] for index in key_places(entry, request)])
-            return self._pusher.run_untold(self._peer, partial(run, session, entry, request), keys)
+            return self._pusher.run_without_invalidation(self._peer, partial(run, session, entry, request), keys)
         reply = run(session, entry, request)
         if "readonly" in entry.flags and not entry.runs_script:
             self.reads(session.store, [request[index] for index in key_places(entry, request)])

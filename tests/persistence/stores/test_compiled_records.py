@@ -57,8 +57,8 @@ def test_a_record_is_written_as_python_writes_it(key: bytes, value: bytes, deadl
     wanted = one_by_one([(key, value, deadline, stamp)], before)
     changed, frozen = Batch(), Batch()
     changed.count = frozen.count = before
-    assert changed.put_held(store, b"orders", iter({key: COPIED}.items())) is None
-    assert frozen.put_copied(b"orders", store.freeze(), 256) == []
+    assert changed.put_changed(store, b"orders", iter({key: COPIED}.items())) is None
+    assert frozen.put_frozen(b"orders", store.freeze(), 256) == []
     assert changed.count == frozen.count == before + 1
     assert changed.take() == frozen.take() == wanted
 
@@ -72,13 +72,13 @@ def test_what_is_more_than_a_record_is_left_to_python() -> None:
     for left in ((b"b", retimed), (b"late", COPIED), (b"long", COPIED), (b"gone", COPIED)):
         batch = Batch()
         changes = iter({b"a": COPIED, left[0]: left[1], b"c": COPIED}.items())
-        assert batch.put_held(store, b"orders", changes) == left
+        assert batch.put_changed(store, b"orders", changes) == left
         assert next(changes)[0] == b"c"
         assert batch.take() == one_by_one([(b"a", b"1", 0, 5)])
     batch, copy = Batch(), store.freeze()
-    assert batch.put_copied(b"orders", copy, 256) == [(b"long", bytes(PERSIST_PART_BYTES + 1), 0, 8)]
+    assert batch.put_frozen(b"orders", copy, 256) == [(b"long", bytes(PERSIST_PART_BYTES + 1), 0, 8)]
     assert batch.count == 3
-    assert batch.put_copied(b"orders", copy, 256) is None
+    assert batch.put_frozen(b"orders", copy, 256) is None
 
 
 @pytest.mark.parametrize("frozen", [False, True])
@@ -90,9 +90,9 @@ def test_a_batch_takes_no_more_than_it_should(frozen: bool) -> None:
     while found < len(rows):
         batch = Batch()
         if frozen:
-            batch.put_copied(b"orders", copy, 256)
+            batch.put_frozen(b"orders", copy, 256)
         else:
-            batch.put_held(store, b"orders", changes)
+            batch.put_changed(store, b"orders", changes)
         assert 0 < batch.size < PERSIST_BATCH_BYTES + 110_000
         found += batch.count
     assert found == len(rows)

@@ -338,7 +338,7 @@ def test_where_the_system_denies_the_next_file_the_log_goes_on_in_the_present_on
     door.send("save")
     node.work()
     assert door.take() == error(f"ERR {reason}")
-    told = f"{reason}; the log goes on in the file before, and this is tried again"
+    told = f"{reason}; the log continues in the current segment; will retry"
     assert log_lines.count(told) == 1
     disk.denied = 0
     assert node.again(*settings, disk=copied(disk)).held() == node.held()

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.stamps import deadline_of, ttl_of
-from hypercache.persistence.raft.records import Fault
+from hypercache.persistence.raft.records import BadRecord
 from hypercache.persistence.stores.records import Batch, StoreReader
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.wire import Decoder, Operation
@@ -89,7 +89,7 @@ def test_a_damaged_record_is_named_by_its_place(at: int) -> None:
     data = bytearray(batch.take())
     data[size + at] ^= 1
     places = []
-    with pytest.raises(Fault) as fault:
+    with pytest.raises(BadRecord) as fault:
         for place, _ in StoreReader(file_of(bytes(data)), "log-1.hc"):
             places.append(place)
     assert (places, fault.value.offset) == ([0], size)

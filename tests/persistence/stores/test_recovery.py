@@ -340,7 +340,7 @@ def test_a_snapshot_without_the_log_that_follows_it_or_without_its_end_is_refuse
     disk = copied(node.disk)
     for name in (*log_files(disk), "stores.json"):
         disk.remove(name)
-    with pytest.raises(LogDamagedError, match="the log is missing"):
+    with pytest.raises(LogDamagedError, match="the log that follows the snapshot is missing"):
         node.again(*LOG, disk=disk)
     name = snapshot_files(node.disk)[0]
     size = node.disk.size(name)
