@@ -1,4 +1,4 @@
-"""Consensus without I/O: `Raft` takes messages and ticks, and hands out what is to be written and sent (docs/internals/raft.md)."""
+"""Raft without I/O: `Raft` consumes messages and ticks, and returns what to write and send (docs/internals/raft.md)."""
 
 from hypercache.raft.configuration import Configuration
 from hypercache.raft.core import Raft, State

@@ -1,4 +1,4 @@
-"""A candidate: asks whether it could win, then for votes (Raft paper, section 5.2; dissertation, section 9.6)."""
+"""The candidate role: pre-vote, then election (Raft paper, section 5.2; dissertation, section 9.6)."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """The role of a node that campaigns. For an election the term of ``raft`` is already the new one, with a vote for itself."""
+    """The role of a campaigning node. For a real election, ``raft`` has already incremented its term and voted for itself."""
 
     __slots__ = ("_raft", "_since", "_transfer", "pre", "votes")
 
     def __init__(self, raft: Raft, *, pre: bool, transfer: bool = False) -> None:
         self._raft = raft
         self._since = raft.outbox.last_exchange
-        self._transfer = transfer  # whether the leader wished this campaign
-        self.pre = pre  # whether it only asks, without a new term
+        self._transfer = transfer  # whether this campaign is a leadership transfer
+        self.pre = pre  # whether this is a pre-vote, which does not change the term
         self.votes: dict[int, bool] = {}
 
     def start(self) -> None:
-        """Ask everybody who votes."""
+        """Send vote requests to all voters."""
         raft = self._raft
         log = raft.log
         last, last_term = log.last_index, log.last_term
@@ -38,18 +38,18 @@ class Candidate:
             self.count(raft.node_id, True)
 
     def made_durable(self) -> None:
-        """Count the own vote: only once the disk holds it."""
+        """Count this node's own vote once it is on disk."""
         raft = self._raft
         if not self.pre and raft.node_id not in self.votes and raft.durable_vote == (raft.term, raft.node_id):
             self.count(raft.node_id, True)
 
     def answered(self, node: int, granted: bool, exchange: int) -> None:
-        """Take an answer, unless it is a late one to an earlier campaign."""
+        """Handle a vote response, ignoring late ones from an earlier campaign."""
         if not exchange or exchange > self._since:
             self.count(node, granted)
 
     def count(self, node: int, granted: bool) -> None:
-        """Note what a node says; its first answer counts."""
+        """Record a vote. Only a node's first response counts."""
         self.votes.setdefault(node, granted)
         raft = self._raft
         configuration = raft.log.configuration
@@ -63,7 +63,7 @@ class Candidate:
                 raft.become_leader()
 
     def tick(self) -> None:
-        """Begin anew after an election without a result."""
+        """Restart the campaign after an election timeout."""
         raft = self._raft
         if raft.timed_out():
             if raft.promotable:

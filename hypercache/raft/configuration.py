@@ -1,4 +1,4 @@
-"""Who votes, who learns, and how one configuration becomes another (dissertation, chapter 4)."""
+"""Raft membership: voters, learners and joint consensus (dissertation, chapter 4)."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The members of a group; each tuple ascends."""
+    """The members of a group. Each tuple is sorted."""
 
-    voters: tuple[int, ...] = ()  # the ids that vote; while it is joint, the incoming ones
-    outgoing: tuple[int, ...] = ()  # the voters of the configuration that is being left; empty where it is not joint
-    learners: tuple[int, ...] = ()  # the ids that are sent the log and do not vote
+    voters: tuple[int, ...] = ()  # in a joint configuration, the incoming voters
+    outgoing: tuple[int, ...] = ()  # the voters of the old configuration; empty unless joint
+    learners: tuple[int, ...] = ()  # members that receive the log but do not vote
     learners_next: tuple[int, ...] = ()  # outgoing voters that become learners when the joint configuration is left
-    auto_leave: bool = False  # whether the leader leaves the joint configuration by itself once it is committed
+    auto_leave: bool = False  # whether the leader automatically leaves the joint configuration once it is committed
 
     @property
     def joint(self) -> bool:
@@ -32,14 +32,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return node in self.voters or node in self.outgoing
 
     def members(self) -> tuple[int, ...]:
-        """Return every id that is sent the log, ascending."""
+        """Return the ids of all members that receive the log, ascending."""
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners}))
 
     def change(self, voters: Iterable[int], learners: Iterable[int] = (), *, auto_leave: bool = True) -> Configuration:
-        """Return the configuration that begins a change: joint if the voters differ, else directly the wanted one.
+        """Return the first configuration of a change: a joint one if the voters differ, otherwise the target itself.
 
-        ``auto_leave`` lets the leader end the joint configuration by itself. Raises ConfigurationChangeError if a change is under
-        way, or the members are none, too many, or both voters and learners.
+        ``auto_leave`` makes the leader leave the joint configuration automatically. Raises ConfigurationChangeError if a change is
+        in progress, there are no voters or too many members, or a node is both voter and learner.
         """
         new, learning = set(voters), set(learners)
         if self.joint:
@@ -54,7 +54,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return Configuration(_ordered(new), self.voters, _ordered(learning - old), _ordered(learning & old), auto_leave)
 
     def leave(self) -> Configuration:
-        """Return the configuration behind a joint one. Raises ConfigurationChangeError where it is not joint."""
+        """Return the configuration that follows a joint one. Raises ConfigurationChangeError if this one is not joint."""
         if not self.joint:
             raise ConfigurationChangeError("there is no joint configuration to leave")
         return Configuration(self.voters, learners=_ordered({*self.learners, *self.learners_next}))
@@ -65,7 +65,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Return the configuration that an entry's data holds. Raises MalformedMessageError where the data is none."""
+    """Decode a configuration entry's data. Raises MalformedMessageError if it is invalid."""
     try:
         return msgspec.msgpack.decode(data, type=Configuration)
     except msgspec.MsgspecError as error:

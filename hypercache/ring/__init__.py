@@ -1,4 +1,4 @@
-"""The ring: members to slots, the difference between two rings, and who acts for each slot."""
+"""Consistent hash ring: slot placement, differences between rings, and each slot's current primary."""
 
 from hypercache.ring.difference import Difference, difference
 from hypercache.ring.members import RingMember, node_hash

@@ -1,4 +1,4 @@
-"""What moves from one slot table to another."""
+"""Slot movements between two slot tables."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ if TYPE_CHECKING:
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """Two tables compared."""
+    """The difference between two slot tables."""
 
-    gained: Mapping[int, tuple[int, ...]]  # of each node that holds slots which it did not hold, these slots, ascending
-    lost: Mapping[int, tuple[int, ...]]  # of each node that holds slots no longer, these slots, ascending
-    changed: tuple[int, ...]  # the slots whose lists differ, be it in their order alone, ascending
-    moved: float  # the share of the slots, 0 to 1, whose first node is another one
+    gained: Mapping[int, tuple[int, ...]]  # by node, the slots that it gains, ascending
+    lost: Mapping[int, tuple[int, ...]]  # by node, the slots that it loses, ascending
+    changed: tuple[int, ...]  # slots whose replica lists differ, even if only in order; ascending
+    moved: float  # fraction of the slots whose first node changes
 
     @property
     def copies(self) -> int:
-        """How many copies of slots are to be made."""
+        """The number of slot copies to create."""
         return sum(len(slots) for slots in self.gained.values())
 
 
 def difference(before: SlotTable, after: SlotTable, count: int = 0) -> Difference:
-    """Compare two tables. ``count`` nodes of each list count; 0 is for all."""
+    """Compare two tables, using the first ``count`` nodes of each replica list (0 for all)."""
     gained: dict[int, list[int]] = {}
     lost: dict[int, list[int]] = {}
     changed = []
     moved = 0
-    # Lists that were compared before: there are few different ones.
+    # Cache by pair of replica lists, of which there are few.
     seen: dict[tuple[int, int], tuple[tuple[int, ...], tuple[int, ...], bool, bool]] = {}
     for slot, pair in enumerate(zip(before.places, after.places, strict=True)):
         found = seen.get(pair)
         if found is None:
             old, new = (order[:count] if count else order for order in (before.orders[pair[0]], after.orders[pair[1]]))
-            comes = tuple(node for node in new if node not in old)
-            goes = tuple(node for node in old if node not in new)
-            found = seen[pair] = comes, goes, old != new, old[:1] != new[:1]
-        comes, goes, differs, first_differs = found
+            added = tuple(node for node in new if node not in old)
+            removed = tuple(node for node in old if node not in new)
+            found = seen[pair] = added, removed, old != new, old[:1] != new[:1]
+        added, removed, differs, first_differs = found
         if differs:
             changed.append(slot)
             moved += first_differs
-            for node in comes:
+            for node in added:
                 gained.setdefault(node, []).append(slot)
-            for node in goes:
+            for node in removed:
                 lost.setdefault(node, []).append(slot)
     return Difference(
         {node: tuple(slots) for node, slots in gained.items()},

@@ -1,4 +1,4 @@
-"""Who has a place in the ring, and at which tokens."""
+"""Ring members, their tokens, and the positions of slots."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ _SLOT_WIDTH: Final = (1 << 64) // SLOTS
 
 
 class Weighted(Protocol):
-    """A node with its weight: a `RingMember`, or what the control plane has in its place."""
+    """A node with a weight: a `RingMember`, or the control plane's equivalent."""
 
     @property
     def node_id(self) -> int:
-        """Its id."""
+        """The node id."""
         ...
 
     @property
     def vnodes(self) -> int:
-        """How many tokens it has; its share of the slots is in proportion. 0: it holds none."""
+        """The number of tokens, to which the node's share of slots is proportional. 0 means no slots."""
         ...
 
 
@@ -30,7 +30,7 @@ class RingMember(msgspec.Struct, frozen=True, order=True):
     """A node of the ring."""
 
     node_id: int
-    vnodes: int  # how many tokens it has
+    vnodes: int  # number of tokens
 
 
 def node_hash(node_id: int) -> int:
@@ -46,5 +46,5 @@ def tokens_of(member: Weighted) -> list[int]:
 
 
 def slot_position(slot: int, placement: int) -> int:
-    """Return where a slot stands in the ring, by a `Placement`: xxh64 of it as u16, seed 0; or so many times the 16384th part."""
+    """Return a slot's ring position: xxh64 of the slot as u16, seed 0, or evenly spaced for `Placement.IN_ORDER`."""
     return slot * _SLOT_WIDTH if placement == Placement.IN_ORDER else xxhash.xxh64_intdigest(slot.to_bytes(2, "big"))

@@ -1,4 +1,4 @@
-"""The slot table: which nodes hold each slot, in their order."""
+"""The slot table: the ordered replica list of each slot."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
 Value = TypeVar("Value")
 
 Replicas = tuple[int, ...]
-"""The nodes of one slot, by their ids: its first is its primary while it lives."""
+"""A slot's node ids. The first is the primary as long as it is alive."""
 
 _RANK_BITS: Final = 32
 _BYTE_VALUES: Final = 256
 
 
 class Places:
-    """Where the slots stand in a ring."""
+    """The ring positions of all slots under one placement."""
 
     def __init__(self, placement: int) -> None:
         positions = [slot_position(slot, placement) for slot in range(SLOTS)]
-        self.clockwise = sorted(range(SLOTS), key=positions.__getitem__)  # the slots in the order of the ring
-        # Their positions in that order, as `_ranked_tokens` has those of tokens.
+        self.clockwise = sorted(range(SLOTS), key=positions.__getitem__)  # slots in ring order
+        # Their positions in that order, shifted like the tokens of `_ranked_tokens`.
         self.bounds = [positions[slot] << _RANK_BITS for slot in self.clockwise]
-        # Puts what was found on a walk from the last position to the first into the order of the slots.
+        # Reorders the results of a backwards walk of the ring by slot number.
         self.by_slot: Callable[[Sequence[int]], tuple[int, ...]] = itemgetter(
-            *[SLOTS - 1 - at for at, _ in sorted(enumerate(self.clockwise), key=itemgetter(1))]
+            *[SLOTS - 1 - index for index, _ in sorted(enumerate(self.clockwise), key=itemgetter(1))]
         )
 
 
@@ -42,12 +42,12 @@ places_of = cache(Places)
 
 
 class SlotTable:
-    """Every slot's nodes; the same members in any order give the same table.
+    """The replica list of every slot. The table does not depend on the order of the members.
 
-    A slot belongs to the first distinct nodes clockwise of its position, beginning with the first token at or behind it. Of equal
-    tokens the smaller node id's comes first.
+    A slot belongs to the first distinct nodes clockwise from its position, starting with the first token at or after it. Equal
+    tokens are ordered by node id.
 
-    There are far fewer lists than slots. So facts about slots are computed once a list, and then spread over its slots by `spread`
+    There are far fewer distinct lists than slots, so properties are computed once per list and then expanded to slots by `spread`
     and `paint`.
     """
 
@@ -62,31 +62,31 @@ class SlotTable:
         sizes: tuple[int, ...],
         places: tuple[int, ...],
     ) -> None:
-        # The nodes with tokens, by id.
+        # The nodes that have tokens, sorted by id.
         self.members = members
-        self.length = length  # how long the lists are, at most
+        self.length = length  # maximum length of a replica list
         self.placement = placement
-        self.orders = orders  # each list that occurs, once
-        self.sizes = sizes  # of each list, how many slots have it
-        self.places = places  # of each slot, where in ``orders`` its list is
+        self.orders = orders  # the distinct replica lists
+        self.sizes = sizes  # number of slots per list
+        self.places = places  # by slot, the index of its list in ``orders``
         self._lists: tuple[Replicas, ...] = ()
         self._spread: Callable[[Sequence[Any]], tuple[Any, ...]] = itemgetter(*places)
-        # The places as bytes, which are translated at once; nothing where there are more lists than a byte can name.
+        # `places` as bytes, for `bytes.translate`; empty if there are more than 256 lists.
         self._painted = bytes(places) if len(orders) <= _BYTE_VALUES else b""
 
     @classmethod
     def of(cls, members: Iterable[Weighted], length: int, placement: int = Placement.SCATTERED) -> SlotTable:
-        """Compute the table of these members.
+        """Compute the table for a set of members.
 
-        Members have ``node_id`` and ``vnodes``, and come in any order, each id once. Those without vnodes hold nothing. A slot has
-        ``length`` nodes, if there are as many.
+        Members have a unique ``node_id`` and ``vnodes``, in any order. Those without vnodes get no slots. Each slot gets ``length``
+        nodes, if there are that many.
         """
         assert length > 0
         ordered = sorted(RingMember(each.node_id, each.vnodes) for each in members if each.vnodes)
         ids = [member.node_id for member in ordered]
         assert len(set(ids)) == len(ids), "a node stands in the ring twice"
         if not ids:
-            # As every node begins, whatever the placement will be: there is nothing to walk.
+            # The empty ring with which every node starts, under any placement.
             return cls((), length, placement, ((),), (SLOTS,), (0,) * SLOTS)
         found: dict[Replicas, int] = {}
         sizes: list[int] = []
@@ -102,35 +102,35 @@ class SlotTable:
         return cls(tuple(ordered), length, placement, orders, tuple(sizes), places.by_slot(walked))
 
     def __eq__(self, other: object) -> bool:
-        # All else follows from these.
-        return isinstance(other, SlotTable) and self._from == other._from
+        # These determine everything else.
+        return isinstance(other, SlotTable) and self._key == other._key
 
     def __hash__(self) -> int:
-        return hash(self._from)
+        return hash(self._key)
 
     @property
-    def _from(self) -> tuple[tuple[RingMember, ...], int, int]:
+    def _key(self) -> tuple[tuple[RingMember, ...], int, int]:
         return self.members, self.length, self.placement
 
     @property
     def lists(self) -> tuple[Replicas, ...]:
-        """Of each slot, its nodes; slots with the same nodes share one tuple."""
+        """The replica list of each slot. Equal lists share one tuple."""
         if not self._lists:
             self._lists = self.spread(self.orders)
         return self._lists
 
     def spread(self, values: Sequence[Value]) -> tuple[Value, ...]:
-        """Return of each slot what is given for its list, in the order of ``orders``."""
+        """Expand one value per list, in the order of ``orders``, to one value per slot."""
         return self._spread(values)
 
     def paint(self, values: bytes) -> bytes:
-        """Return of each slot the byte that is given for its list, in the order of ``orders``."""
+        """Expand one byte per list, in the order of ``orders``, to one byte per slot."""
         if self._painted:
             return self._painted.translate(values.ljust(_BYTE_VALUES, b"\0"))
         return bytes(self._spread(values))
 
     def replicas(self, slot: int, count: int) -> Replicas:
-        """Return the first ``count`` nodes of a slot, fewer where there are fewer."""
+        """Return up to the first ``count`` nodes of a slot."""
         return self.lists[slot][:count]
 
     @property
@@ -140,7 +140,7 @@ class SlotTable:
 
 
 def _ranked_tokens(ordered: list[RingMember]) -> list[int]:
-    """Return all tokens, ascending; the rank of each one's node stands in its lower bits, and settles between equal tokens."""
+    """Return all tokens, ascending, with the node's rank in the low bits as a tie-breaker."""
     tokens: list[int] = []
     for rank, member in enumerate(ordered):
         tokens += [token << _RANK_BITS | rank for token in tokens_of(member)]
@@ -149,20 +149,20 @@ def _ranked_tokens(ordered: list[RingMember]) -> list[int]:
 
 
 def _walk(tokens: list[int], length: int, bounds: list[int]) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """Yield how many slots in a row have the same nodes, and the ranks of these.
+    """Yield the length and the node ranks of each run of slots with the same replicas.
 
-    The ring is walked backwards: the first distinct nodes from one token on are its own node, then those from the next token on. So
-    a step costs the length of a list, however unequal the weights are.
+    The ring is walked backwards: the list from a token on is its own node, followed by the list from the next token on. Each step
+    therefore costs one list length, however unequal the weights are.
     """
     mask = (1 << _RANK_BITS) - 1
     ranks = list(dict.fromkeys(token & mask for token in tokens))[:length]
     walked = 0
     for token in reversed(tokens):
-        # Behind the token lies what belongs to those before.
-        behind = SLOTS - bisect_right(bounds, token)
-        if behind > walked:
-            yield behind - walked, tuple(ranks)
-            walked = behind
+        # Slots after this token belong to the tokens already walked.
+        after = SLOTS - bisect_right(bounds, token)
+        if after > walked:
+            yield after - walked, tuple(ranks)
+            walked = after
         rank = token & mask
         if ranks[0] != rank:
             ranks.remove(rank) if rank in ranks else ranks.pop()

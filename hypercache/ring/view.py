@@ -1,4 +1,4 @@
-"""Who acts for each slot now: the table in force, the one to come, and who is there."""
+"""A node's view of the ring: the current table, the pending one, and which nodes are alive."""
 
 from __future__ import annotations
 
@@ -12,23 +12,22 @@ if TYPE_CHECKING:
     from hypercache.ring.table import Replicas, SlotTable
 
 NOBODY: Final = 0
-"""The primary of a slot whose replicas are all gone; no node has this id."""
+"""The primary of a slot that has no live replica. No node has this id."""
 
 _FEW_LISTS: Final = 256
-"""So few lists are looked through for each node sooner than thousands of slots are one by one."""
+"""Up to this many lists, one pass over the lists per node is faster than visiting thousands of slots."""
 
 _AS_FLAGS: Final = b"\0" + b"\1" * 255
 
 
 class View:
-    """One state of the ring as a node acts on it. It is never changed; a change makes another one.
+    """Immutable snapshot of the ring as one node sees it.
 
-    The primary of a slot is the first node of its list that may be one; where none may, the first that is about to (consistency.md,
-    rule 6: a node that is not in sync serves where no other replica lives).
+    A slot's primary is the first in-sync node of its list or, if there is none, the first syncing one (consistency.md, rule 6: an
+    out-of-sync node serves if no other replica is alive).
 
-    Stores that have fewer replicas than the lists are long use the first ``count`` nodes of each list: `owned_by`, `primaries_by`,
-    `targets` and `holders` take that count, and one beyond the length of the lists is the whole of them. What is as it was in
-    ``before``, the view that this one follows, is not computed again.
+    ``count`` arguments are a store's number of replicas: the store uses the first ``count`` nodes of each list, or all if the list
+    is shorter. Results that still hold are reused from ``before``, the previous view.
     """
 
     __slots__ = (
@@ -64,16 +63,16 @@ class View:
     ) -> None:
         self.table = table
         self.own_id = own_id
-        self.live = frozenset(live)  # the nodes that may be primary
-        self.syncing = frozenset(syncing)  # those that are there, and not in sync yet
-        self.pending = pending  # the table of the plan that is under way
-        self.version = version  # the ring version of all that
-        # Whether every node of the ring, and of the one to come, holds every slot.
+        self.live = frozenset(live)  # in-sync nodes, which may be primary
+        self.syncing = frozenset(syncing)  # nodes that are alive but not yet in sync
+        self.pending = pending  # the target table of the running rebalancing plan
+        self.version = version  # ring version
+        # Whether every node holds every slot, in both the current and the pending table.
         self.uniform = table.is_uniform and (pending is None or pending.is_uniform)
-        # By count of replicas, each computed when it is first asked for.
+        # Lazily computed caches, by replica count.
         self._acting: dict[int, tuple[int, ...]] = {}
         self._holders: dict[int, Sequence[Replicas]] = {}
-        self._targets: dict[int, Sequence[Replicas] | _JointRows] = {}
+        self._targets: dict[int, Sequence[Replicas] | _JointTargets] = {}
         self._primaries: dict[int, tuple[int, ...]] = {}
         self._owned: dict[int, bytearray] = {}
         self._has: dict[int, int] = {}
@@ -81,11 +80,11 @@ class View:
         self._alike: dict[int, Replicas | None] = {}
         if before is not None and before.table == table and before.own_id == own_id:
             self._share(before)
-        self.primaries = self.primaries_by(table.length)  # of each slot, its primary; `NOBODY` where there is none
-        self.owned = self.owned_by(table.length)  # of each slot, 1 where this node is its primary, else 0
+        self.primaries = self.primaries_by(table.length)  # primary of each slot, or `NOBODY`
+        self.owned = self.owned_by(table.length)  # 1 for each slot of which this node is the primary, else 0
 
     def _share(self, before: View) -> None:
-        """Take over what follows from the same tables and nodes."""
+        """Reuse the previous view's caches whose inputs are unchanged."""
         self.table = before.table
         self._holders = before._holders
         self._has = before._has
@@ -98,80 +97,80 @@ class View:
             self._primaries = before._primaries
             self._owned = before._owned
 
-    # One look each
+    # Single slots
 
     def primary(self, slot: int) -> int:
-        """Return a slot's primary, `NOBODY` where there is none."""
+        """Return a slot's primary, or `NOBODY`."""
         return self.primaries[slot]
 
     def targets(self, slot: int, count: int) -> Replicas:
-        """Return the other nodes that a write to a slot goes to: its replicas, and those to come."""
+        """Return the other nodes that receive a slot's writes: its current and pending replicas."""
         rows = self._targets.get(count)
         return (rows or self._target_rows(count))[slot]
 
     def holders(self, slot: int, count: int) -> Replicas:
-        """Return the nodes of a slot by the table in force, this one included."""
+        """Return a slot's replicas in the current table, including this node."""
         rows = self._holders.get(count)
         return (rows or self._holder_rows(count))[slot]
 
     def newcomers(self, slot: int, count: int) -> Replicas:
-        """Return the nodes of a slot by the plan that is under way, this one included; none where there is no plan."""
+        """Return a slot's replicas in the pending table, including this node. Empty if there is no plan."""
         return () if self.pending is None else self.pending.lists[slot][:count]
 
     def holds(self, slot: int, count: int) -> bool:
-        """Say whether this node has a copy of a slot, or is about to."""
+        """Return whether this node is a current or pending replica of a slot."""
         return self.own_id in self.holders(slot, count) or self.own_id in self.newcomers(slot, count)
 
-    # Whole tables
+    # All slots
 
-    def targets_by(self, count: int) -> Sequence[Replicas] | _JointRows:
-        """Return `targets` of each slot."""
+    def targets_by(self, count: int) -> Sequence[Replicas] | _JointTargets:
+        """Return the `targets` of each slot."""
         return self._targets.get(count) or self._target_rows(count)
 
     def has(self, count: int) -> int:
-        """Return the slots of which this node has a copy by the table in force (`slots_in`); ``count`` as of `primaries_by`."""
+        """Return the slots of which this node is a replica in the current table, as a mask (`slots_in`)."""
         found = self._has.get(count)
         if found is None:
             found = self._has[count] = _lists_with(self.table, self.own_id, count)
         return found
 
     def held_by(self, count: int) -> int:
-        """Return the slots of which this node has a copy, or is about to (`slots_in`); ``count`` as of `primaries_by`."""
+        """Return the slots of which this node is a current or pending replica, as a mask (`slots_in`)."""
         found = self._held.get(count)
         if found is None:
-            coming = 0 if self.pending is None else _lists_with(self.pending, self.own_id, count)
-            found = self._held[count] = self.has(count) | coming
+            pending_slots = 0 if self.pending is None else _lists_with(self.pending, self.own_id, count)
+            found = self._held[count] = self.has(count) | pending_slots
         return found
 
     def shared_with(self, node_id: int, count: int) -> int:
-        """Return the slots of which this node and another one have copies, or are about to (`slots_in`)."""
-        coming = 0 if self.pending is None else _lists_with(self.pending, node_id, count)
-        return self.held_by(count) & (_lists_with(self.table, node_id, count) | coming)
+        """Return the slots of which both this node and another are current or pending replicas (`slots_in`)."""
+        pending_slots = 0 if self.pending is None else _lists_with(self.pending, node_id, count)
+        return self.held_by(count) & (_lists_with(self.table, node_id, count) | pending_slots)
 
     def comes_to_own(self, count: int) -> int:
-        """Return the slots of which this node is to be the primary by the plan that is under way, and is not now (`slots_in`)."""
+        """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""
         if self.pending is None:
             return 0
         owned = self.pending.paint(bytes([self._first(order[:count]) == self.own_id for order in self.pending.orders]))
         return int.from_bytes(owned) & ~int.from_bytes(self.owned_by(count))
 
     def served_by(self, nodes: Container[int], count: int = 0) -> int:
-        """Return the slots whose primary is one of these (`slots_in`); ``count`` as of `primaries_by`, 0 for whole lists."""
+        """Return the slots whose primary is one of ``nodes`` (`slots_in`). ``count`` 0 means whole lists."""
         return int.from_bytes(self.table.paint(bytes([node in nodes for node in self.acting(count or self.table.length)])))
 
     def by_primary(self, slots: int) -> dict[int, int]:
-        """Sort slots by their primary (`slots_in`)."""
+        """Split a slot mask by primary (`slots_in`)."""
         if len(self.table.orders) <= _FEW_LISTS:
             found = {node: slots & self.served_by((node,)) for node in set(self.acting(self.table.length))}
             return {node: some for node, some in found.items() if some}
-        # There are many nodes, and few slots for each.
+        # Many nodes, with few slots each.
         lists: dict[int, list[int]] = {}
         for slot in slots_in(slots):
             lists.setdefault(self.primaries[slot], []).append(slot)
         return {node: flags_of(some) for node, some in lists.items()}
 
     def primaries_by(self, count: int) -> tuple[int, ...]:
-        """Return the primaries for a store with so many replicas."""
+        """Return the primary of each slot for a replica count."""
         count = min(count, self.table.length)
         found = self._primaries.get(count)
         if found is None:
@@ -179,7 +178,7 @@ class View:
         return found
 
     def owned_by(self, count: int) -> bytearray:
-        """Return the slots that this node is primary of for a store with so many replicas, as `owned`."""
+        """Return `owned` for a replica count."""
         count = min(count, self.table.length)
         found = self._owned.get(count)
         if found is None:
@@ -188,7 +187,7 @@ class View:
         return found
 
     def acting(self, count: int) -> tuple[int, ...]:
-        """Return the primary by each list of the table, in the order of `SlotTable.orders`, for a store with so many replicas."""
+        """Return the primary of each list in `SlotTable.orders` for a replica count."""
         count = min(count, self.table.length)
         found = self._acting.get(count)
         if found is None:
@@ -196,12 +195,12 @@ class View:
         return found
 
     def is_uniform(self, count: int) -> bool:
-        """Say whether every node holds every slot of a store with so many replicas: all have the same targets."""
+        """Return whether every node holds every slot at this replica count, so that all slots have the same targets."""
         tables = (self.table,) if self.pending is None else (self.table, self.pending)
         return all(len(table.members) <= min(count, table.length) for table in tables)
 
     def alike(self, count: int) -> Replicas | None:
-        """Return the other nodes that each write to a store with so many replicas goes to; None where that depends on the slot."""
+        """Return the write targets common to all slots, or None if they depend on the slot."""
         try:
             return self._alike[count]
         except KeyError:
@@ -209,20 +208,20 @@ class View:
             return found
 
     def everyone(self) -> Replicas:
-        """Return the other nodes of the ring and of the one to come, by id."""
+        """Return the other nodes of the current and pending tables, sorted by id."""
         members = self.table.members if self.pending is None else (*self.table.members, *self.pending.members)
         return tuple(sorted({member.node_id for member in members} - {self.own_id}))
 
     def unserved(self, count: int) -> list[int]:
-        """Return the slots that have no primary for a store with so many replicas."""
+        """Return the slots that have no primary at this replica count."""
         acting = self.acting(count)
-        nobody = self.table.paint(bytes([node == NOBODY for node in acting])) if NOBODY in acting else b""
-        return list(slots_in(int.from_bytes(nobody)))
+        flags = self.table.paint(bytes([node == NOBODY for node in acting])) if NOBODY in acting else b""
+        return list(slots_in(int.from_bytes(flags)))
 
     def _first(self, order: Replicas) -> int:
-        for there in (self.live, self.syncing):
+        for candidates in (self.live, self.syncing):
             for node in order:
-                if node in there:
+                if node in candidates:
                     return node
         return NOBODY
 
@@ -230,21 +229,21 @@ class View:
         rows = self._holders[count] = self.table.spread([order[:count] for order in self.table.orders])
         return rows
 
-    def _target_rows(self, count: int) -> Sequence[Replicas] | _JointRows:
+    def _target_rows(self, count: int) -> Sequence[Replicas] | _JointTargets:
         own, table = self.own_id, self.table
-        rows: Sequence[Replicas] | _JointRows
+        rows: Sequence[Replicas] | _JointTargets
         if self.pending is None:
             rows = table.spread([tuple([node for node in order[:count] if node != own]) for order in table.orders])
         else:
-            rows = _JointRows(table, self.pending, own, count)
+            rows = _JointTargets(table, self.pending, own, count)
         self._targets[count] = rows
         return rows
 
 
-class _JointRows(dict[int, "Replicas"]):
-    """By slot, the other nodes that hold it by one of two tables.
+class _JointTargets(dict[int, "Replicas"]):
+    """By slot, the other nodes that hold it in either of two tables.
 
-    Each is found when it is first asked for: a plan begins in the midst of requests, and all at once would take milliseconds.
+    Entries are computed on demand: a plan starts while requests are running, and computing all would take milliseconds.
     """
 
     __slots__ = ("_count", "_found", "_now", "_own", "_then")
@@ -273,13 +272,13 @@ class _JointRows(dict[int, "Replicas"]):
 
 
 def moved_slots(before: View, after: View, count: int = 0) -> int:
-    """Return the slots whose primary differs between two views (`hypercache.slots.slots_in`). ``count`` 0 is for whole lists."""
+    """Return the slots whose primary differs between two views (`hypercache.slots.slots_in`). ``count`` 0 means whole lists."""
     old, new = (view.acting(count or view.table.length) for view in (before, after))
     return 0 if old is new else _differing(before.table, old, after.table, new)
 
 
 def changed_slots(before: View, after: View) -> int:
-    """Return the slots whose nodes, nodes to come, or primary are not the same in two views (`hypercache.slots.slots_in`)."""
+    """Return the slots whose current replicas, pending replicas or primary differ (`hypercache.slots.slots_in`)."""
     changed = moved_slots(before, after)
     for old, new in ((before.table, after.table), (before.pending or before.table, after.pending or after.table)):
         if old is not new:
@@ -288,12 +287,12 @@ def changed_slots(before: View, after: View) -> int:
 
 
 def _lists_with(table: SlotTable, node_id: int, count: int) -> int:
-    """Return the slots that have a node among the first ``count`` of their lists."""
+    """Return the slots that have a node among the first ``count`` of their replica list."""
     return int.from_bytes(table.paint(bytes([node_id in order[:count] for order in table.orders])))
 
 
 def _differing(before: SlotTable, old: Sequence[Any], after: SlotTable, new: Sequence[Any]) -> int:
-    """Return the slots to which two tables give different values; ``old`` and ``new`` have one for each list."""
+    """Return the slots whose values differ between two tables. ``old`` and ``new`` have one value per list."""
     numbers = {value: number for number, value in enumerate(dict.fromkeys((*old, *new)))}
     found = 0
     for shift in range(0, len(numbers).bit_length(), 8):

@@ -1,4 +1,4 @@
-"""What may lie under a key: each type in a module of its own, which registers it."""
+"""Value types. Each has its own module, which registers it."""
 
 from hypercache.values.expiring_hashes import EXPIRING_HASH
 from hypercache.values.hashes import HASH

@@ -1,4 +1,4 @@
-"""The checksum of Redis' files and dumps: the CRC-64 of Jones, bits reversed, that begins with 0."""
+"""CRC-64/Jones (reflected, initial value 0), the checksum of Redis' RDB files and DUMP payloads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Redis answers to DEBUG DIGEST: the same keys and values give the same digest there and here, in whatever order they lie."""
+"""DEBUG DIGEST, compatible with Redis: the same keys and values give the same digest in any storage order."""
 
 from __future__ import annotations
 
@@ -14,42 +14,42 @@ from hypercache.values.streams import Stream
 
 _SIZE: Final = 20
 _NUMBERS: Final[tuple[tuple[type, int], ...]] = ((bytes, 0), (List, 1), (Set, 2), (SortedSet, 3), (Hash, 4), (Stream, 6))
-"""Redis' numbers of its types."""
+"""Redis' object type numbers."""
 
 _MODULE: Final = 5
 
 
 def joined(digest: bytes, data: bytes) -> bytes:
-    """Return a digest with more in it, whatever the order."""
+    """Add data to a digest, independently of order."""
     return (int.from_bytes(digest) ^ int.from_bytes(sha1(data, usedforsecurity=False).digest())).to_bytes(_SIZE)
 
 
 def followed(digest: bytes, *parts: bytes) -> bytes:
-    """Return a digest with more behind what is in it."""
+    """Append data to a digest, so that order matters."""
     for part in parts:
         digest = sha1(joined(digest, part), usedforsecurity=False).digest()
     return digest
 
 
 def digest_of(value: Any, digest: bytes = bytes(_SIZE), *, expires: bool) -> bytes:
-    """Return the digest of a value, behind what is in another one."""
-    held = type_of(value).values
-    number = next((number for kind, number in _NUMBERS if issubclass(held, kind)), _MODULE)
+    """Append a value to a digest."""
+    value_class = type_of(value).values
+    number = next((number for kind, number in _NUMBERS if issubclass(value_class, kind)), _MODULE)
     digest = followed(digest, number.to_bytes(4))
-    if held is bytes:
+    if value_class is bytes:
         digest = followed(digest, value)
-    elif held is List:
+    elif value_class is List:
         digest = followed(digest, *value)
-    elif held is Set:
+    elif value_class is Set:
         for member in value:
             digest = joined(digest, member)
-    elif held is SortedSet:
+    elif value_class is SortedSet:
         for member, score in value.items():
             digest = joined(digest, followed(bytes(_SIZE), member, b"%.17g" % score))
-    elif issubclass(held, Hash):
+    elif issubclass(value_class, Hash):
         for pair in value.items():
             digest = joined(digest, followed(bytes(_SIZE), *pair))
-    elif held is Stream:
+    elif value_class is Stream:
         for (milliseconds, sequence), row in value.range():
             digest = followed(digest, b"%d.%d" % (milliseconds, sequence), *row)
     return joined(digest, b"!!expire!!") if expires else digest

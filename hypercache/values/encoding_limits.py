@@ -1,4 +1,4 @@
-"""Up to which size Redis packs values: OBJECT ENCODING answers by it, for programs that ask."""
+"""Redis' size limits for compact encodings, which determine the reply to OBJECT ENCODING."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class Packing(msgspec.Struct):
-    """The bounds, by the names that Redis' settings have; how values lie in memory here does not depend on them."""
+    """The limits, named after Redis' settings. They do not select the actual memory layout."""
 
     hash_max_listpack_entries: int = 128
     hash_max_listpack_value: int = 64

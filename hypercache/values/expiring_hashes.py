@@ -1,6 +1,6 @@
-"""Hashes some of whose fields expire.
+"""Hashes with per-field TTLs.
 
-They have a code of their own: whoever knows other hashes alone refuses them, the compiled core among others.
+They have their own type code, so that code that only knows plain hashes, such as the compiled core, rejects them.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 _DEADLINE_BYTES: Final = 250
-"""What a deadline takes beside its field: its place under it, and in the order."""
+"""Memory cost of a deadline: its entries in the dict and in the sorted list."""
 
 _FEW_COUNT: Final = 128
-"""Of no more deadlines the first is found without an order."""
+"""Up to this many deadlines, the earliest is found by a linear scan."""
 
 _parts: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[int]])
 
 
 class ExpiringHash(Hash):
-    """Fields, what is under them, and until when; one in which no field expires any more is a `Hash` again."""
+    """A hash with field deadlines. It turns back into a `Hash` when the last deadline is removed."""
 
     __slots__ = ()
 
-    deadlines: dict[bytes, int]  # as given; `expire_at` and `persist` change it
-    order: SortedList[tuple[int, bytes]] | None  # pairs of deadline and field, the first first; None until there are many
+    deadlines: dict[bytes, int]  # changed by `expire_at` and `persist`
+    order: SortedList[tuple[int, bytes]] | None  # (deadline, field), earliest first; None while there are few
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]], deadlines: Mapping[bytes, int]) -> None:
         super().__init__(pairs)
@@ -44,7 +44,7 @@ class ExpiringHash(Hash):
 
     @property
     def soonest(self) -> int:
-        """When the next field expires."""
+        """The earliest deadline."""
         if self.order is None:
             if len(self.deadlines) <= _FEW_COUNT:
                 return min(self.deadlines.values())
@@ -53,21 +53,21 @@ class ExpiringHash(Hash):
         return first
 
     def put(self, field: bytes, value: bytes) -> bool:
-        """Set a field, which expires no more; return whether it is new."""
+        """Set a field and clear its TTL. Return whether it is new."""
         self.persist(field)
         return Hash.put(self, field, value)
 
     def amend(self, field: bytes, value: bytes) -> None:
-        """Give a field another value, or its first; it expires when it would have."""
+        """Set a field and keep its TTL."""
         Hash.put(self, field, value)
 
     def discard(self, field: bytes) -> bool:
-        """Remove a field; return whether it was there."""
+        """Remove a field. Return whether it existed."""
         self.persist(field)
         return Hash.discard(self, field)
 
     def persist(self, field: bytes) -> bool:
-        """Have a field expire no more; return whether it would have."""
+        """Clear a field's TTL. Return whether it had one."""
         deadline = self.deadlines.pop(field, 0)
         if not deadline:
             return False
@@ -77,16 +77,16 @@ class ExpiringHash(Hash):
         return True
 
     def expire(self, now_ms: int) -> list[bytes]:
-        """Remove the fields whose deadline has passed, and return them."""
-        gone = self.due(now_ms)
+        """Remove and return the expired fields."""
+        expired = self.due(now_ms)
         if self.order is not None:
-            del self.order[: len(gone)]
-        for field in gone:
+            del self.order[: len(expired)]
+        for field in expired:
             del self.deadlines[field]
-        self._forget_deadlines(len(gone))
-        for field in gone:
+        self._forget_deadlines(len(expired))
+        for field in expired:
             Hash.discard(self, field)
-        return gone
+        return expired
 
     def _forget_deadlines(self, count: int) -> None:
         self.size -= count * _DEADLINE_BYTES
@@ -95,7 +95,7 @@ class ExpiringHash(Hash):
             self.__class__ = Hash  # type: ignore[assignment]
 
     def due(self, now_ms: int) -> list[bytes]:
-        """Return the fields whose deadline has passed."""
+        """Return the expired fields."""
         if self.soonest > now_ms:
             return []
         if self.order is None:
@@ -104,12 +104,12 @@ class ExpiringHash(Hash):
 
 
 def expiring(value: Hash) -> Hash:
-    """Return a hash whose fields may be made to expire: the same, unless a table keeps it as one of another class (`stand_in`)."""
+    """Return a hash that supports field TTLs: the value itself, or a copy if it is a compiled stand-in (`stand_in`)."""
     return value if isinstance(value, Hash) else Hash(value.items())
 
 
 def expire_at(value: Hash, field: bytes, deadline: int) -> None:
-    """Have a field that is there expire, at Unix milliseconds; the hash is an `ExpiringHash` from then on."""
+    """Set an existing field's deadline in Unix milliseconds. The hash becomes an `ExpiringHash` in place."""
     if not isinstance(value, ExpiringHash):
         value.__class__ = ExpiringHash
         assert isinstance(value, ExpiringHash)
@@ -126,17 +126,17 @@ def expire_at(value: Hash, field: bytes, deadline: int) -> None:
 
 
 def persist(value: Hash, field: bytes) -> bool:
-    """Have a field expire no more; return whether it would have."""
+    """Clear a field's TTL. Return whether it had one."""
     return isinstance(value, ExpiringHash) and value.persist(field)
 
 
 def deadline_of(value: Mapping[bytes, bytes], field: bytes) -> int:
-    """Return when a field expires, Unix milliseconds; 0 for never."""
+    """Return a field's deadline in Unix milliseconds; 0 for none."""
     return value.deadlines.get(field, 0) if isinstance(value, (ExpiringHash, Remaining)) else 0
 
 
 class Remaining(Mapping[bytes, bytes]):
-    """What can be read of a hash whose expired fields are for another node to remove. The hash itself stays as it is."""
+    """Read-only view of a hash without its expired fields, for when another node is responsible for removing them."""
 
     def __init__(self, value: ExpiringHash, now_ms: int) -> None:
         self._value = value
@@ -156,7 +156,7 @@ class Remaining(Mapping[bytes, bytes]):
 
     @property
     def fields(self) -> Members:
-        """The fields, to be drawn from and scanned."""
+        """The fields, for random sampling and scans."""
         return Members(self)
 
 
@@ -167,14 +167,14 @@ def _encode(value: ExpiringHash) -> bytes:
 
 def _decode(data: bytes) -> ExpiringHash:
     try:
-        texts, deadlines = _parts.decode(data)
-    except msgspec.MsgspecError as fault:
-        raise MalformedMessageError(f"what should be a hash is damaged: {fault}") from None
-    fields = texts[::2]
-    ends = {field: deadline for field, deadline in zip(fields, deadlines, strict=False) if deadline > 0}
-    if len(texts) != 2 * len(deadlines) or not ends:
+        strings, deadlines = _parts.decode(data)
+    except msgspec.MsgspecError as error:
+        raise MalformedMessageError(f"what should be a hash is damaged: {error}") from None
+    fields = strings[::2]
+    by_field = {field: deadline for field, deadline in zip(fields, deadlines, strict=False) if deadline > 0}
+    if len(strings) != 2 * len(deadlines) or not by_field:
         raise MalformedMessageError("a hash has fields without a value, or a deadline")
-    return ExpiringHash(zip(fields, texts[1::2], strict=True), ends)
+    return ExpiringHash(zip(fields, strings[1::2], strict=True), by_field)
 
 
 EXPIRING_HASH: Final = register(

@@ -1,4 +1,4 @@
-"""Hashes: values under fields."""
+"""The hash type."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 class Hash(dict[bytes, bytes]):
-    """Fields and what is under them; `put` and `discard` alone change it."""
+    """A hash value. Change it only through `put` and `discard`."""
 
-    # Two are for `hypercache.values.expiring_hashes`: a hash becomes one of these, and is none any more, without being copied.
+    # `deadlines` and `order` let a hash turn into an `ExpiringHash` and back without being copied.
     __slots__ = ("_fields", "deadlines", "order", "size")
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         super().__init__(pairs)
-        self.size = _EMPTY_BYTES + cost_of(self) + cost_of(self.values())  # about what it takes of memory, in bytes
-        # In an order of their own, from when on somebody needs that.
+        self.size = _EMPTY_BYTES + cost_of(self) + cost_of(self.values())  # approximate memory use in bytes
+        # Indexable copy of the fields, built on first use.
         self._fields: Members | None = None
 
     @property
     def fields(self) -> Members:
-        """The fields, to be drawn from and scanned."""
+        """The fields, for random sampling and scans."""
         if self._fields is None:
             self._fields = Members(self)
             self.size += cost_of(self)
         return self._fields
 
     def put(self, field: bytes, value: bytes) -> bool:
-        """Set a field; return whether it is new."""
+        """Set a field. Return whether it is new."""
         before = self.get(field)
         self[field] = value
         if before is not None:
@@ -53,11 +53,11 @@ class Hash(dict[bytes, bytes]):
         return True
 
     def amend(self, field: bytes, value: bytes) -> None:
-        """Give a field another value, or its first; it expires when it would have."""
+        """Set a field and keep its TTL."""
         self.put(field, value)
 
     def discard(self, field: bytes) -> bool:
-        """Remove a field; return whether it was there."""
+        """Remove a field. Return whether it existed."""
         value = self.pop(field, None)
         if value is None:
             return False
@@ -74,18 +74,18 @@ def _encode(value: Hash) -> bytes:
 
 def _decode(data: bytes) -> Hash:
     try:
-        texts = _strings.decode(data)
-    except msgspec.MsgspecError as fault:
-        raise MalformedMessageError(f"what should be a hash is damaged: {fault}") from None
-    if len(texts) % 2:
+        strings = _strings.decode(data)
+    except msgspec.MsgspecError as error:
+        raise MalformedMessageError(f"what should be a hash is damaged: {error}") from None
+    if len(strings) % 2:
         raise MalformedMessageError("a hash has a field without a value")
-    return Hash(zip(texts[::2], texts[1::2], strict=True))
+    return Hash(zip(strings[::2], strings[1::2], strict=True))
 
 
 def _encoding(value: Hash, packing: Packing) -> str:
-    longest = packing.hash_max_listpack_value
+    max_length = packing.hash_max_listpack_value
     small = len(value) <= packing.hash_max_listpack_entries
-    small = small and all(len(field) <= longest and len(text) <= longest for field, text in value.items())
+    small = small and all(len(field) <= max_length and len(text) <= max_length for field, text in value.items())
     return "listpack" if small else "hashtable"
 
 

@@ -1,4 +1,4 @@
-"""Values that nobody needs any more, freed in steps: a million members at once would hold the node up."""
+"""Incremental freeing of large values. Freeing a million members at once would stall the node."""
 
 from __future__ import annotations
 
@@ -11,34 +11,34 @@ if TYPE_CHECKING:
 _STEP_COUNT: Final = 2000
 _CONTAINERS: Final = (list, dict, set, deque)
 _OWN: Final = ("hypercache.", "sortedcontainers.")
-"""Where the classes are defined that containers lie in."""
+"""Module prefixes of the classes whose attributes are searched for containers."""
 
 
 def dwindles(value: Any) -> bool:
-    """Free a part of a value, which is of no use then; return whether there is more."""
-    for part in _parts_of(value):
-        count = min(len(part), _STEP_COUNT)
-        if isinstance(part, list):
-            # A part of a part may be long itself.
-            if isinstance(part[-1], _CONTAINERS):
+    """Free part of a value, which becomes unusable. Return False once nothing is left to free."""
+    for container in _containers_in(value):
+        count = min(len(container), _STEP_COUNT)
+        if isinstance(container, list):
+            # A nested container may itself be large.
+            if isinstance(container[-1], _CONTAINERS):
                 count = 1
-            del part[-count:]
-        elif isinstance(part, dict):
+            del container[-count:]
+        elif isinstance(container, dict):
             for _ in range(count):
-                dict.popitem(part)
+                dict.popitem(container)
         else:
             for _ in range(count):
-                part.pop()
+                container.pop()
         return True
     return False
 
 
-def _parts_of(value: Any) -> Iterator[Any]:
-    """Yield the containers that a value consists of, and which hold something."""
+def _containers_in(value: Any) -> Iterator[Any]:
+    """Yield the non-empty containers inside a value."""
     if isinstance(value, _CONTAINERS) and value:
         yield value
     names = [name for each in type(value).__mro__ for name in getattr(each, "__slots__", ())]
-    held = [getattr(value, name, None) for name in names if name != "__weakref__"]
-    for each in [*held, *getattr(value, "__dict__", {}).values()]:
+    attributes = [getattr(value, name, None) for name in names if name != "__weakref__"]
+    for each in [*attributes, *getattr(value, "__dict__", {}).values()]:
         if isinstance(each, _CONTAINERS) or type(each).__module__.startswith(_OWN):
-            yield from _parts_of(each)
+            yield from _containers_in(each)

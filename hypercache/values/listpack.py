@@ -1,4 +1,4 @@
-"""What Redis packs into one string: listpacks, ziplists, zipmaps, sets of integers. Listpacks alone are written, too."""
+"""Decoders for Redis' compact encodings (listpack, ziplist, zipmap, intset), and a listpack encoder."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ _END: Final = 0xFF
 
 
 class PackedError(ValueError):
-    """A string is not what it should be."""
+    """The encoded data is malformed."""
 
 
-def _number(data: bytes, at: int, size: int) -> bytes:
-    if at + size > len(data):
+def _number(data: bytes, pos: int, size: int) -> bytes:
+    if pos + size > len(data):
         raise PackedError("a number is cut short")
-    return b"%d" % int.from_bytes(data[at : at + size], "little", signed=True)
+    return b"%d" % int.from_bytes(data[pos : pos + size], "little", signed=True)
 
 
-def _text(data: bytes, at: int, size: int) -> bytes:
-    if at + size > len(data):
+def _text(data: bytes, pos: int, size: int) -> bytes:
+    if pos + size > len(data):
         raise PackedError("a text is cut short")
-    return data[at : at + size]
+    return data[pos : pos + size]
 
 
 def _counted(elements: list[bytes], count: int) -> list[bytes]:
-    """Return elements that are as many as their head says, where it can."""
+    """Check the elements against the header's count, unless that count is saturated."""
     if count not in (len(elements), _COUNT_MAX):
         raise PackedError(f"{len(elements)} elements should be {count}")
     return elements
@@ -43,11 +43,11 @@ def _counted(elements: list[bytes], count: int) -> list[bytes]:
 
 
 def listpack(elements: Iterable[bytes | int]) -> bytes:
-    """Return texts and numbers as a listpack."""
+    """Encode strings and integers as a listpack."""
     parts = []
     for element in elements:
         part = _packed_number(element) if isinstance(element, int) else _packed_text(element)
-        parts.append(part + _length_behind(len(part)))
+        parts.append(part + _backlen(len(part)))
     body = b"".join(parts)
     return _LISTPACK_HEAD.pack(len(body) + _LISTPACK_HEAD.size + 1, min(len(parts), _COUNT_MAX)) + body + bytes((_END,))
 
@@ -73,50 +73,50 @@ def _packed_text(text: bytes) -> bytes:
     return b"\xf0" + size.to_bytes(4, "little") + text
 
 
-def _length_behind(size: int) -> bytes:
-    """Return an entry's length as it stands behind it, to be read backwards: seven bits a byte."""
+def _backlen(size: int) -> bytes:
+    """Encode an entry's backlen: its length, 7 bits per byte, readable from the end."""
     parts = [size & 127]
     while size > 127:
         size >>= 7
         parts.append(size & 127 | 128)
-    # The last one has no mark where there are several; the order is that of a big number.
+    # Big endian, with the high bit set in all bytes but the first.
     return bytes((parts[-1] & 127, *(part | 128 for part in parts[-2::-1]))) if len(parts) > 1 else bytes(parts)
 
 
 def read_listpack(data: bytes) -> list[bytes]:
-    """Return the elements of a listpack as texts."""
+    """Decode a listpack to a list of strings."""
     found: list[bytes] = []
-    at = _LISTPACK_HEAD.size
-    if len(data) < at + 1 or _LISTPACK_HEAD.unpack_from(data)[0] != len(data):
+    pos = _LISTPACK_HEAD.size
+    if len(data) < pos + 1 or _LISTPACK_HEAD.unpack_from(data)[0] != len(data):
         raise PackedError("a listpack has another length")
-    while data[at] != _END:
-        begin, code = at, data[at]
-        at += 1
+    while data[pos] != _END:
+        begin, code = pos, data[pos]
+        pos += 1
         if code < 0x80:
             found.append(b"%d" % code)
         elif code < 0xC0:
-            found.append(_text(data, at, code & 63))
-            at += code & 63
+            found.append(_text(data, pos, code & 63))
+            pos += code & 63
         elif code < 0xE0:
-            number = (code & 31) << 8 | _text(data, at, 1)[0]
+            number = (code & 31) << 8 | _text(data, pos, 1)[0]
             found.append(b"%d" % (number - 8192 if number >= 4096 else number))
-            at += 1
+            pos += 1
         elif code < 0xF0:
-            size = (code & 15) << 8 | _text(data, at, 1)[0]
-            found.append(_text(data, at + 1, size))
-            at += 1 + size
+            size = (code & 15) << 8 | _text(data, pos, 1)[0]
+            found.append(_text(data, pos + 1, size))
+            pos += 1 + size
         elif code == 0xF0:
-            size = int.from_bytes(_text(data, at, 4), "little")
-            found.append(_text(data, at + 4, size))
-            at += 4 + size
+            size = int.from_bytes(_text(data, pos, 4), "little")
+            found.append(_text(data, pos + 4, size))
+            pos += 4 + size
         elif code <= 0xF4:
             size = (2, 3, 4, 8)[code - 0xF1]
-            found.append(_number(data, at, size))
-            at += size
+            found.append(_number(data, pos, size))
+            pos += size
         else:
             raise PackedError(f"{code:#x} begins no element of a listpack")
-        at += len(_length_behind(at - begin))
-        if at >= len(data):
+        pos += len(_backlen(pos - begin))
+        if pos >= len(data):
             raise PackedError("a listpack has no end")
     return _counted(found, _LISTPACK_HEAD.unpack_from(data)[1])
 
@@ -125,74 +125,74 @@ def read_listpack(data: bytes) -> list[bytes]:
 
 
 def read_ziplist(data: bytes) -> list[bytes]:
-    """Return the elements of a ziplist as texts."""
+    """Decode a ziplist to a list of strings."""
     found: list[bytes] = []
-    at = _ZIPLIST_HEAD_BYTES
-    if len(data) <= at or int.from_bytes(data[:4], "little") != len(data):
+    pos = _ZIPLIST_HEAD_BYTES
+    if len(data) <= pos or int.from_bytes(data[:4], "little") != len(data):
         raise PackedError("a ziplist has another length")
-    while data[at] != _END:
-        at += 1 if data[at] < 254 else 5
-        element, at = _ziplist_element(data, at)
+    while data[pos] != _END:
+        pos += 1 if data[pos] < 254 else 5
+        element, pos = _ziplist_element(data, pos)
         found.append(element)
-        if at >= len(data):
+        if pos >= len(data):
             raise PackedError("a ziplist has no end")
     return _counted(found, int.from_bytes(data[8:10], "little"))
 
 
-def _ziplist_element(data: bytes, at: int) -> tuple[bytes, int]:
-    """Return an element and the place behind it."""
-    code = _text(data, at, 1)[0]
-    at += 1
+def _ziplist_element(data: bytes, pos: int) -> tuple[bytes, int]:
+    """Return an element and the position after it."""
+    code = _text(data, pos, 1)[0]
+    pos += 1
     if code < 0xC0:
         if code < 0x40:
             size = code
         elif code < 0x80:
-            size = (code & 63) << 8 | _text(data, at, 1)[0]
-            at += 1
+            size = (code & 63) << 8 | _text(data, pos, 1)[0]
+            pos += 1
         else:
-            size = int.from_bytes(_text(data, at, 4), "big")
-            at += 4
-        return _text(data, at, size), at + size
+            size = int.from_bytes(_text(data, pos, 4), "big")
+            pos += 4
+        return _text(data, pos, size), pos + size
     if 0xF1 <= code <= 0xFD:
-        return b"%d" % (code - 0xF1), at
+        return b"%d" % (code - 0xF1), pos
     size = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}.get(code, 0)
     if not size:
         raise PackedError(f"{code:#x} begins no element of a ziplist")
-    return _number(data, at, size), at + size
+    return _number(data, pos, size), pos + size
 
 
 # Others
 
 
 def read_intset(data: bytes) -> list[bytes]:
-    """Return the members of a set of integers as texts."""
+    """Decode an intset to a list of strings."""
     if len(data) < 8:
         raise PackedError("a set of integers is cut short")
     size, count = struct.unpack_from("<II", data)
     if size not in (2, 4, 8) or len(data) != 8 + size * count:
         raise PackedError("a set of integers has another length")
-    numbers = [int.from_bytes(data[at : at + size], "little", signed=True) for at in range(8, len(data), size)]
+    numbers = [int.from_bytes(data[pos : pos + size], "little", signed=True) for pos in range(8, len(data), size)]
     if any(number <= before for before, number in pairwise(numbers)):
         raise PackedError("a set of integers is out of order")
     return [b"%d" % number for number in numbers]
 
 
 def read_zipmap(data: bytes) -> list[bytes]:
-    """Return the fields and values of the oldest kind of packed hash, in turn."""
+    """Decode a zipmap, the oldest hash encoding, to alternating fields and values."""
     found = []
-    at = 1
+    pos = 1
     is_field = True
-    while _text(data, at, 1)[0] != _END:
-        size = data[at]
-        at += 1
+    while _text(data, pos, 1)[0] != _END:
+        size = data[pos]
+        pos += 1
         if size == 254:
-            size = int.from_bytes(_text(data, at, 4), "little")
-            at += 4
+            size = int.from_bytes(_text(data, pos, 4), "little")
+            pos += 4
         free = 0
         if not is_field:
-            free = _text(data, at, 1)[0]
-            at += 1
-        found.append(_text(data, at, size))
-        at += size + free
+            free = _text(data, pos, 1)[0]
+            pos += 1
+        found.append(_text(data, pos, size))
+        pos += size + free
         is_field = not is_field
     return found if data[0] >= _ZIPMAP_COUNT_MAX else _counted(found, 2 * data[0])

@@ -1,4 +1,4 @@
-"""Lists: strings in a row, added and taken at both ends."""
+"""The list type."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 class List(deque[bytes]):
-    """Strings in a row. To read, it is a deque; its own methods alone change it."""
+    """A list value. Read it as a deque, but change it only through its own methods."""
 
     __slots__ = ("size",)
 
     def __init__(self, elements: Iterable[bytes] = ()) -> None:
         super().__init__(elements)
-        self.size = _EMPTY_BYTES + cost_of(self)  # about what it takes of memory, in bytes
+        self.size = _EMPTY_BYTES + cost_of(self)  # approximate memory use in bytes
 
     def push(self, elements: Iterable[bytes], *, left: bool) -> None:
-        """Add elements at an end, one after the other."""
+        """Push elements onto one end, in order."""
         add = self.appendleft if left else self.append
         for element in elements:
             add(element)
             self.size += bytes_cost(element)
 
     def take(self, count: int, *, left: bool) -> list[bytes]:
-        """Remove and return up to so many elements from an end, the outermost first."""
+        """Pop up to ``count`` elements from one end, outermost first."""
         pop = self.popleft if left else self.pop
         taken = [pop() for _ in range(min(count, len(self)))]
         self.size -= cost_of(taken)
         return taken
 
     def cut(self, begin: int, end: int) -> list[bytes]:
-        """Return the elements of a range, as a slice has it with bounds that are not below 0."""
+        """Return the elements ``[begin:end]``. Both indexes must be non-negative."""
         count = len(self)
         if begin < count - end:
             return list(islice(self, begin, end))
@@ -55,17 +55,17 @@ class List(deque[bytes]):
         self[place] = element
 
     def put_beside(self, pivot: bytes, element: bytes, *, before: bool) -> bool:
-        """Insert an element beside the first that equals another; False where there is none."""
+        """Insert an element next to the first occurrence of ``pivot``. Return False if there is none."""
         try:
-            place = self.index(pivot)
+            index = self.index(pivot)
         except ValueError:
             return False
-        self.insert(place if before else place + 1, element)
+        self.insert(index if before else index + 1, element)
         self.size += bytes_cost(element)
         return True
 
     def drop(self, element: bytes, count: int) -> int:
-        """Remove elements that equal one: the first so many, below 0 the last so many, with 0 all; return how many went."""
+        """Remove occurrences of an element as LREM does: from the tail if ``count`` < 0, all if 0. Return how many."""
         wanted = abs(count) or len(self)
         kept: list[bytes] = []
         removed = 0
@@ -84,8 +84,8 @@ class List(deque[bytes]):
 def _decode(data: bytes) -> List:
     try:
         return List(_strings.decode(data))
-    except msgspec.MsgspecError as fault:
-        raise MalformedMessageError(f"what should be a list is damaged: {fault}") from None
+    except msgspec.MsgspecError as error:
+        raise MalformedMessageError(f"what should be a list is damaged: {error}") from None
 
 
 LIST: Final = register(

@@ -1,4 +1,4 @@
-"""Members in an order of their own, so that one can be drawn by chance, and a scan can go on where it stopped."""
+"""Indexable set of strings, for random sampling and resumable scans."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ if TYPE_CHECKING:
     from random import Random
 
 DRAWN_MAX_COUNT: Final = 1 << 24
-"""More members, some of them again and again, are not drawn at once."""
+"""Maximum size of a random sample with repetitions."""
 
 _BYTES_HEAD = 48
 _Member = TypeVar("_Member")
 
 
 def bytes_cost(text: bytes) -> int:
-    """Return about what a string takes of memory as a part of a value, in bytes, with its place there."""
+    """Return the approximate memory cost of a string in a collection, in bytes."""
     return _BYTES_HEAD + len(text)
 
 
 def cost_of(texts: Collection[bytes]) -> int:
-    """Return what several do."""
+    """Return the total `bytes_cost` of several strings."""
     return _BYTES_HEAD * len(texts) + sum(map(len, texts))
 
 
 class Members(Sequence[bytes]):
-    """Different strings."""
+    """Distinct strings in a list, with a dict of their indexes."""
 
     __slots__ = ("_places", "_rows")
 
@@ -41,29 +41,29 @@ class Members(Sequence[bytes]):
     def __contains__(self, member: object) -> bool:
         return member in self._places
 
-    def __getitem__(self, place: Any) -> Any:
-        return self._rows[place]
+    def __getitem__(self, index: Any) -> Any:
+        return self._rows[index]
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._rows)
 
     def add(self, member: bytes) -> None:
-        """Add one that is not there."""
+        """Add a member that is not yet present."""
         self._places[member] = len(self._rows)
         self._rows.append(member)
 
     def remove(self, member: bytes) -> None:
-        """Remove one: the last one takes its place."""
-        place, last = self._places.pop(member), self._rows.pop()
+        """Remove a member, moving the last one into its position."""
+        index, last = self._places.pop(member), self._rows.pop()
         if last != member:
-            self._rows[place] = last
-            self._places[last] = place
+            self._rows[index] = last
+            self._places[last] = index
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0: the end) and some members.
+        """Return the next cursor (0 at the end) and a page of members.
 
-        It goes from the last to the first. What takes the place of one that was removed comes from behind, so that it is returned
-        twice rather than never.
+        The scan runs backwards. A removal moves a member down from the end, so that member may be returned twice but is never
+        missed.
         """
         end = min(cursor, len(self._rows)) if cursor else len(self._rows)
         first = max(0, end - count)
@@ -71,7 +71,7 @@ class Members(Sequence[bytes]):
 
 
 def drawn(rng: Random, members: Sequence[_Member], count: int) -> list[_Member]:
-    """Return members by chance: each once and ``count`` at most, or, where that is below 0, so many, some perhaps twice."""
+    """Return up to ``count`` distinct random members or, if ``count`` is negative, that many with repetitions."""
     if count < 0:
         return rng.choices(members, k=-count)
     return rng.sample(members, min(count, len(members)))

@@ -1,6 +1,6 @@
-"""Values in Redis' own format (RDB), so that DUMP and RESTORE move them both ways.
+"""Redis' RDB value format, so that DUMP and RESTORE work between HyperCache and Redis in both directions.
 
-A dump is the type, the value, the version of the format (two bytes) and a checksum (eight), little endian.
+A dump consists of the type, the value, the format version (2 bytes) and a checksum (8 bytes), little endian.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _Name = TypeVar("_Name", bytes, "Id")
 
 VERSION: Final = 10
-"""What Redis 7.0 writes."""
+"""The version that Redis 7.0 writes."""
 
 VERSION_MAX: Final = 12
 _FOOTER: Final = struct.Struct("<HQ")
@@ -44,7 +44,7 @@ _MODULE_END: Final = 0
 
 
 def _module_id(name: str, version: int) -> int:
-    """Return what stands for a module's type: its name of nine letters, six bits each, and a version."""
+    """Return a module type id: a name of 9 characters, 6 bits each, and a version."""
     number = 0
     for letter in name:
         number = number << 6 | _LETTERS.index(letter)
@@ -76,8 +76,8 @@ def _strings(texts: Sequence[bytes]) -> list[bytes]:
     return [_string(text) for text in texts]
 
 
-def _written(value: Any) -> list[bytes]:
-    """Return a value in pieces, its type first."""
+def _encode_value(value: Any) -> list[bytes]:
+    """Encode a value as a list of pieces, starting with its type."""
     kind = type_of(value).values
     if kind is List:
         return [b"\x01", _length(len(value)), *_strings(value)]
@@ -94,12 +94,12 @@ def _written(value: Any) -> list[bytes]:
         return [b"\x13", *_stream_parts(value)]
     if kind is bytes:
         return [b"\x00", _string(value)]
-    # A type of a plug-in's, as Redis has those of its modules.
+    # Encode a plug-in's type like a Redis module type.
     return [b"\x07", _length(_MODULE), _length(_MODULE_STRING), _string(encoded(value)), _length(_MODULE_END)]
 
 
 def _fields(value: ExpiringHash) -> Iterable[bytes]:
-    """Return the first deadline, then each field behind its own, which counts from one millisecond before that."""
+    """Yield the earliest deadline, then each field preceded by its deadline relative to 1 ms before that."""
     first = value.soonest
     yield _MS.pack(first)
     yield _length(len(value))
@@ -129,7 +129,7 @@ def _stream_parts(value: Stream) -> list[bytes]:
 
 
 def _packed_node(node: Node) -> bytes:
-    """Return entries as a listpack: the fields of the first, then each entry with what differs from it."""
+    """Encode a stream node as a listpack: the first entry's field names, then each entry as a delta from the first."""
     fields, first = node.rows[0][::2], node.ids[0]
     elements: list[bytes | int] = [len(node.ids), 0, len(fields), *fields, 0]
     for entry, row in zip(node.ids, node.rows, strict=True):
@@ -140,16 +140,16 @@ def _packed_node(node: Node) -> bytes:
 
 
 def dump(value: Any, checksum: Callable[[bytes], int]) -> bytes:
-    """Return a value as DUMP answers it; ``checksum`` returns the CRC-64 that Redis has."""
-    return _signed(_written(value), checksum)
+    """Return the DUMP payload of a value. ``checksum`` computes Redis' CRC-64."""
+    return _with_footer(_encode_value(value), checksum)
 
 
 def dump_libraries(texts: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
-    """Return the texts of libraries of functions as FUNCTION DUMP answers them."""
-    return _signed([bytes((_LIBRARY,)) + _string(text) for text in texts], checksum)
+    """Return the FUNCTION DUMP payload for the libraries' source code."""
+    return _with_footer([bytes((_LIBRARY,)) + _string(text) for text in texts], checksum)
 
 
-def _signed(pieces: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
+def _with_footer(pieces: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
     data = b"".join(pieces) + VERSION.to_bytes(2, "little")
     return data + checksum(data).to_bytes(8, "little")
 
@@ -172,7 +172,7 @@ class _Reader:
         return taken
 
     def length(self) -> int:
-        """Return a length, or another number that is not below 0."""
+        """Read a length or another unsigned number."""
         number, special = self._length()
         if special:
             raise PackedError("there is no length where one should be")
@@ -190,7 +190,7 @@ class _Reader:
         return int.from_bytes(self.take(4 if first == 0x80 else 8), "big"), False
 
     def string(self) -> bytes:
-        """Return a string, which may be packed as a number or compressed."""
+        """Read a string, which may be integer-encoded or compressed."""
         number, special = self._length()
         if not special:
             return self.take(number)
@@ -198,13 +198,13 @@ class _Reader:
             return b"%d" % int.from_bytes(self.take(1 << number), "little", signed=True)
         if number > 3:
             raise PackedError("a string is packed in an unknown way")
-        size, whole = self.length(), self.length()
-        return _inflated(self.take(size), whole)
+        size, raw_size = self.length(), self.length()
+        return _lzf_decompress(self.take(size), raw_size)
 
     def strings(self, count: int) -> list[bytes]:
         data, found = self._data, []
         for _ in range(count):
-            # Most are short, and have their length in one byte.
+            # Fast path for short strings with a one-byte length.
             begin = self.at + 1
             end = begin + data[self.at]
             if end - begin < 64 and end <= len(data):
@@ -215,7 +215,7 @@ class _Reader:
         return found
 
     def id(self) -> Id:
-        """Return an id of 16 bytes."""
+        """Read a 16-byte stream id."""
         found: Id = _ID.unpack(self.take(_ID.size))
         return found
 
@@ -224,28 +224,28 @@ class _Reader:
         return found
 
 
-def _inflated(data: bytes, size: int) -> bytes:
-    """Return what LZF has compressed."""
+def _lzf_decompress(data: bytes, size: int) -> bytes:
+    """Decompress LZF data."""
     found = bytearray()
-    at = 0
-    while at < len(data):
-        control = data[at]
-        at += 1
+    pos = 0
+    while pos < len(data):
+        control = data[pos]
+        pos += 1
         if control < 32:
-            found += data[at : at + control + 1]
-            at += control + 1
+            found += data[pos : pos + control + 1]
+            pos += control + 1
             continue
         count = control >> 5
         if count == 7:
-            count += data[at]
-            at += 1
-        back = (control & 31) << 8 | data[at]
-        at += 1
+            count += data[pos]
+            pos += 1
+        back = (control & 31) << 8 | data[pos]
+        pos += 1
         begin = len(found) - back - 1
         if begin < 0:
             raise PackedError("a compressed string refers to what is not there")
-        for place in range(begin, begin + count + 2):
-            found.append(found[place])
+        for index in range(begin, begin + count + 2):
+            found.append(found[index])
         if len(found) > size:
             break
     if len(found) != size:
@@ -260,7 +260,7 @@ def _pairs(texts: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
 
 
 def _distinct(members: Sequence[bytes]) -> Sequence[bytes]:
-    """Return members, none of which is there twice."""
+    """Return the members after checking that there are no duplicates."""
     if len(set(members)) != len(members):
         raise PackedError("a member is there twice")
     return members
@@ -283,7 +283,7 @@ def _sorted_set(pairs: Sequence[tuple[bytes, float]]) -> SortedSet:
 
 
 def _expiring(rows: Iterable[tuple[bytes, bytes, int]]) -> Hash:
-    """Return a hash of fields, values and deadlines, 0 for none."""
+    """Build a hash from (field, value, deadline) triples. Deadline 0 means no TTL."""
     found = list(rows)
     deadlines = {field: deadline for field, _, deadline in found if deadline}
     pairs = [(field, text) for field, text, _ in found]
@@ -323,7 +323,7 @@ def _quicklist(reader: _Reader, *, second: bool) -> List:
 
 
 def _stream(reader: _Reader, version: int) -> Stream:
-    """Read a stream; of its three versions each knows a little more."""
+    """Read a stream. Each of the three versions adds fields to the previous one."""
     value = Stream()
     rows: list[tuple[Id, tuple[bytes, ...]]] = []
     nodes: list[Node] = []
@@ -366,8 +366,8 @@ def _stream(reader: _Reader, version: int) -> Stream:
     return value
 
 
-def _new(name: _Name, held: Container[_Name]) -> _Name:
-    if name in held:
+def _new(name: _Name, existing: Container[_Name]) -> _Name:
+    if name in existing:
         raise PackedError("a stream has a group, a consumer or a delivery twice")
     return name
 
@@ -375,24 +375,24 @@ def _new(name: _Name, held: Container[_Name]) -> _Name:
 def _entries(first: Id, elements: list[bytes]) -> Iterable[tuple[Id, tuple[bytes, ...]]]:
     count = int(elements[2])
     fields = elements[3 : 3 + count]
-    at = 4 + count
-    while at < len(elements):
-        flags = int(elements[at])
-        entry = first[0] + int(elements[at + 1]), first[1] + int(elements[at + 2])
-        at += 3
+    pos = 4 + count
+    while pos < len(elements):
+        flags = int(elements[pos])
+        entry = first[0] + int(elements[pos + 1]), first[1] + int(elements[pos + 2])
+        pos += 3
         if flags & 2:
-            row = tuple(chain.from_iterable(zip(fields, elements[at : at + count], strict=True)))
-            at += count
+            row = tuple(chain.from_iterable(zip(fields, elements[pos : pos + count], strict=True)))
+            pos += count
         else:
-            size = 2 * int(elements[at])
-            row = tuple(elements[at + 1 : at + 1 + size])
-            at += 1 + size
-        at += 1
+            size = 2 * int(elements[pos])
+            row = tuple(elements[pos + 1 : pos + 1 + size])
+            pos += 1 + size
+        pos += 1
         if not flags & 1:
             yield entry, row
 
 
-def _of_plugin(reader: _Reader) -> Any:
+def _plugin_value(reader: _Reader) -> Any:
     if (reader.length(), reader.length()) != (_MODULE, _MODULE_STRING):
         raise PackedError("it is of a module that is not here")
     value = decoded(Encoded(reader.string()))
@@ -408,7 +408,7 @@ _READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
     3: lambda reader: _sorted_set([(reader.string(), _old_score(reader)) for _ in range(reader.length())]),
     4: lambda reader: _hash(reader.strings(2 * reader.length())),
     5: lambda reader: _sorted_set([(reader.string(), struct.unpack("<d", reader.take(8))[0]) for _ in range(reader.length())]),
-    7: _of_plugin,
+    7: _plugin_value,
     9: lambda reader: _hash(read_zipmap(reader.string())),
     10: lambda reader: List(read_ziplist(reader.string())),
     11: lambda reader: Set(read_intset(reader.string())),
@@ -428,17 +428,17 @@ _READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
 
 
 def is_string(data: bytes) -> bool:
-    """Return whether a dump is that of a string."""
+    """Return whether a dump contains a string."""
     return data[:1] == b"\0"
 
 
 def has_deadlines(data: bytes) -> bool:
-    """Say whether a dump is that of a hash some of whose fields expire."""
+    """Return whether a dump contains a hash with field TTLs."""
     return data[:1] in (b"\x18", b"\x19")
 
 
 def is_sound(data: bytes, checksum: Callable[[bytes], int]) -> bool:
-    """Say whether a dump has a version that can be read, and the right checksum."""
+    """Return whether a dump has a supported version and a valid checksum."""
     if len(data) < _FOOTER.size:
         return False
     version, expected = _FOOTER.unpack(data[-_FOOTER.size :])
@@ -446,19 +446,19 @@ def is_sound(data: bytes, checksum: Callable[[bytes], int]) -> bool:
 
 
 def restore(data: bytes) -> Any:
-    """Return the value of a dump whose checksum is right. Raises MalformedMessageError for an unknown or damaged value."""
+    """Decode a dump whose checksum has been verified. Raises MalformedMessageError for an unknown or corrupt value."""
     reader = _Reader(data[: -_FOOTER.size])
     try:
         value = _READERS[reader.take(1)[0]](reader)
         if reader.at != len(data) - _FOOTER.size or (not value and type(value) is not bytes):
             raise PackedError("there is something else, too, or nothing")
-    except (ValueError, KeyError, IndexError, struct.error) as fault:
-        raise MalformedMessageError(f"what should be a dumped value is damaged: {fault}") from None
+    except (ValueError, KeyError, IndexError, struct.error) as error:
+        raise MalformedMessageError(f"what should be a dumped value is damaged: {error}") from None
     return value
 
 
 def restore_libraries(data: bytes) -> list[bytes]:
-    """Return the libraries' texts in a dump whose checksum is right. Raises MalformedMessageError for anything else."""
+    """Return the libraries' source code from a verified dump. Raises MalformedMessageError for any other content."""
     reader = _Reader(data[: -_FOOTER.size])
     texts = []
     try:
@@ -466,6 +466,6 @@ def restore_libraries(data: bytes) -> list[bytes]:
             if reader.take(1)[0] != _LIBRARY:
                 raise MalformedMessageError("given type is not a function")
             texts.append(reader.string())
-    except ValueError as fault:
-        raise MalformedMessageError("failed loading the given functions payload") from fault
+    except ValueError as error:
+        raise MalformedMessageError("failed loading the given functions payload") from error
     return texts

@@ -1,6 +1,6 @@
-"""What a value may be: a type says, in one place, all that is to be known of its values.
+"""Registry of value types. One `ValueType` declares everything about a type.
 
-A string is plain ``bytes``. Values of other types are objects; the class of a value tells its type.
+A string is plain ``bytes``. Other values are objects whose class identifies their type.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from hypercache.values.encoding_limits import Packing
 
 COMPACT_MAX_BYTES: Final = 4096
 COMPACT_MAX_COUNT: Final = 128
-"""Up to where a value is small: so many bytes as it is told, and so many elements, which is where Redis begins to scan in steps."""
+"""Limits for the compact form: encoded bytes, and elements. 128 elements is where Redis starts to scan incrementally."""
 _MEASURED_MAX_BYTES: Final = 64 * 1024
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """How parts of a value expire that have deadlines of their own (`hypercache.store.field_expiry`).
+    """Expiry of individual parts of a value, such as hash fields (`hypercache.store.field_expiry`).
 
     Attributes:
-        soonest: returns the first of their deadlines, Unix milliseconds: there is one.
-        expire: removes those whose deadline has passed at a time, and returns them.
-        left: returns what can be read of a value at a time; the value stays as it is.
-        command: removes parts from any copy of a value, given its key and them.
-        event: the class of keyspace notifications, and the event, that tell of it.
+        soonest: returns the earliest deadline in Unix milliseconds; there always is one.
+        expire: removes and returns the parts that have expired at a given time.
+        left: returns a read-only view of the value at a given time.
+        command: the command that removes parts on a replica, given the key and the parts.
+        event: the keyspace notification class and event for an expiry.
     """
 
     soonest: Callable[[Any], int]
@@ -38,21 +38,21 @@ class Parts(msgspec.Struct, frozen=True):
 
 
 class ValueType(msgspec.Struct, frozen=True):
-    """A type of values; the model is ValkeyModuleTypeMethods of Valkey's modules.
+    """A value type, modelled on ValkeyModuleTypeMethods.
 
-    A value of a type that is not `bytes` may change in place, by commands that `hypercache.store.store.Store.own` has handed it to.
+    Non-string values may be changed in place by commands that obtained them from `hypercache.store.store.Store.own`.
 
     Attributes:
-        name: as TYPE answers it, and SCAN takes it.
-        code: stands for the type in all that is written down or sent, 0 to 255; it never changes. A record without one is a string.
-        values: the class of its values, which no other type has; a table may keep large ones as those of another (`stand_in`).
-        encode: returns a value as bytes, equal ones for equal values, whichever node made them.
-        decode: returns the value that was encoded; raises MalformedMessageError where it was none.
-        copy: returns a value that stays as it is when the other changes.
-        measure: returns about what a value takes of memory, in bytes.
-        compacts: whether a small value may be kept as it is told, and is made anew each time that somebody wants it.
-        encoding: returns what OBJECT ENCODING answers, given up to where Redis packs values.
-        parts: how parts of its values expire; None where none do.
+        name: the name used by TYPE and SCAN.
+        code: permanent type code on disk and on the wire, 0 to 255. A record without a code is a string.
+        values: the class of its values, unique to this type. A table may use another class for large ones (`stand_in`).
+        encode: serializes a value. Equal values must give equal bytes on every node.
+        decode: the inverse of ``encode``; raises MalformedMessageError for invalid data.
+        copy: returns an independent copy.
+        measure: returns the approximate memory use in bytes.
+        compacts: returns whether a small value may be stored serialized and decoded on each access.
+        encoding: returns the reply to OBJECT ENCODING, given Redis' encoding limits.
+        parts: how parts of a value expire; None if they cannot.
     """
 
     name: str
@@ -72,7 +72,7 @@ _by_code: Final[dict[int, ValueType]] = {}
 
 
 def register(new: ValueType) -> ValueType:
-    """Make a type known to all stores of the process, and return it."""
+    """Register a type for all stores in this process, and return it."""
     assert new.values not in _by_class, f"{new.values.__name__} belongs to {_by_class[new.values].name}"
     assert new.code not in _by_code, f"the code {new.code} belongs to {_by_code[new.code].name}"
     _by_class[new.values] = _by_code[new.code] = new
@@ -80,19 +80,19 @@ def register(new: ValueType) -> ValueType:
 
 
 def stand_in(other: type, kind: ValueType) -> None:
-    """Have values of another class be of a type, too, and used as its own are; ``copied()`` and ``encoded()`` are their own."""
+    """Register another class, with the same interface, for a type. It must provide ``copied()`` and ``encoded()``."""
     _by_class[other] = msgspec.structs.replace(
         kind, copy=lambda value: value.copied(), encode=lambda value: value.encoded(), compacts=lambda value: False
     )
 
 
 def type_of(value: object) -> ValueType:
-    """Return the type of a value that a store holds."""
+    """Return the type of a stored value."""
     return _by_class[type(value)]
 
 
 def type_coded(code: int) -> ValueType:
-    """Return the type that a code stands for. Raises MalformedMessageError for none that is known here."""
+    """Return the type for a code. Raises MalformedMessageError if the code is unknown."""
     try:
         return _by_code[code]
     except KeyError:
@@ -100,13 +100,13 @@ def type_coded(code: int) -> ValueType:
 
 
 class Encoded(bytes):
-    """A value that is no string, as it is told and written down: the code of its type, then what the type makes of it."""
+    """A serialized non-string value: the type code, followed by the type's encoding."""
 
     __slots__ = ()
 
 
 def encoded(value: Any) -> bytes:
-    """Return a value as it is told and written down: a string as it is, every other one `Encoded`."""
+    """Serialize a value for the wire or disk: a string unchanged, any other value as `Encoded`."""
     if type(value) is bytes or type(value) is Encoded:
         return value
     kind = type_of(value)
@@ -114,16 +114,16 @@ def encoded(value: Any) -> bytes:
 
 
 def compacted(value: Any) -> bytes | None:
-    """Return a value as a table may keep it in a record; None where it is not small."""
+    """Return the compact form of a value for storage in a record, or None if it is too large."""
     kind = type_of(value)
     if not kind.compacts(value) or len(value) > COMPACT_MAX_COUNT or kind.measure(value) > _MEASURED_MAX_BYTES:
         return None
-    text = encoded(value)
-    return text if len(text) <= COMPACT_MAX_BYTES else None
+    data = encoded(value)
+    return data if len(data) <= COMPACT_MAX_BYTES else None
 
 
 def decoded(value: bytes) -> Any:
-    """Return the value that `encoded` was given. Raises MalformedMessageError if its type is unknown here, or it is damaged."""
+    """Invert `encoded`. Raises MalformedMessageError if the type is unknown or the data is corrupt."""
     if type(value) is not Encoded:
         return value
     if not value:
@@ -132,5 +132,5 @@ def decoded(value: bytes) -> Any:
 
 
 def measured(value: Any) -> int:
-    """Return about what a value takes of memory beside its record, in bytes."""
+    """Return a value's approximate memory use in bytes, excluding its record."""
     return type_of(value).measure(value)

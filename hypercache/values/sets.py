@@ -1,4 +1,4 @@
-"""Sets: different strings."""
+"""The set type."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 def _is_integer(text: bytes) -> bool:
-    """Say whether a string is how a signed 64-bit integer is written."""
+    """Return whether a string is the canonical form of a signed 64-bit integer."""
     if len(text) > _INT64_MAX_BYTES or not text.removeprefix(b"-").isdigit():
         return False
     number = int(text)
@@ -30,18 +30,18 @@ def _is_integer(text: bytes) -> bool:
 
 
 class Set(Members):
-    """Different strings, in an order that follows from what was added and removed alone."""
+    """A set value. Its order depends only on the sequence of additions and removals."""
 
     __slots__ = ("_only_integers", "size")
 
     def __init__(self, members: Iterable[bytes] = ()) -> None:
         super().__init__(members)
-        self.size = _EMPTY_BYTES + cost_of(self._rows) + _PLACE_BYTES * len(self._rows)  # about what it takes of memory, in bytes
-        # Redis does not go back to sorted integers, either. It is looked at when somebody asks, or when one goes.
+        self.size = _EMPTY_BYTES + cost_of(self._rows) + _PLACE_BYTES * len(self._rows)  # approximate memory use in bytes
+        # As in Redis, a set never converts back to an intset. Computed on first use or before the first removal.
         self._only_integers: bool | None = None
 
     def put(self, member: bytes) -> bool:
-        """Add a string; return whether it is new."""
+        """Add a member. Return whether it is new."""
         if member in self:
             return False
         self.add(member)
@@ -55,7 +55,7 @@ class Set(Members):
         return self._only_integers
 
     def discard(self, member: bytes) -> bool:
-        """Remove a string; return whether it was there."""
+        """Remove a member. Return whether it existed."""
         if member not in self:
             return False
         self._has_only_integers()
@@ -65,23 +65,23 @@ class Set(Members):
 
     @property
     def says_its_encoding(self) -> bool:
-        """Whether nothing but the members is to be known: a set of integers that held other members does not become one."""
+        """Whether the members alone determine the encoding. Not so for a set of integers that once had other members."""
         return self._has_only_integers() or not all(map(_is_integer, self._rows))
 
     def is_intset(self, packing: Packing) -> bool:
-        """Say whether Redis would keep this as sorted integers."""
+        """Return whether Redis would store this set as an intset."""
         return len(self) <= packing.set_max_intset_entries and self._has_only_integers()
 
     def shown(self, packing: Packing) -> list[bytes]:
-        """Return the members in the order in which Redis would tell them, where that is any."""
+        """Return the members, sorted if Redis would return them sorted."""
         return sorted(self, key=int) if self.is_intset(packing) else list(self)
 
 
 def _decode(data: bytes) -> Set:
     try:
         members = _strings.decode(data)
-    except msgspec.MsgspecError as fault:
-        raise MalformedMessageError(f"what should be a set is damaged: {fault}") from None
+    except msgspec.MsgspecError as error:
+        raise MalformedMessageError(f"what should be a set is damaged: {error}") from None
     found = Set(members)
     if len(found._places) != len(members):
         raise MalformedMessageError("a set has a member twice")

@@ -1,4 +1,4 @@
-"""Sorted sets: strings in the order of their scores, those with the same score in their own."""
+"""The sorted set type: members ordered by score, then lexicographically."""
 
 from __future__ import annotations
 
@@ -23,35 +23,35 @@ if TYPE_CHECKING:
 _EMPTY_BYTES: Final = 900
 _ROW_MAX_COUNT: Final = 512
 _PLACE_BYTES: Final = 96
-"""What a member takes beside its text: its score, and its place in the order."""
+"""Memory cost of a member apart from its string: the score and its entry in the order."""
 
 _rows: Final = msgspec.msgpack.Decoder(list[bytes | float])
 
 
 class Row(list[tuple[float, bytes]]):
-    """Few pairs in their order; to read and to change, it is as `SortedList`, and made in a tenth of the time."""
+    """Sorted list of a few pairs, with the interface of `SortedList` but 10 times faster to create."""
 
     __slots__ = ()
 
     def add(self, pair: tuple[float, bytes]) -> None:
-        """Put a pair in its place."""
+        """Insert a pair in order."""
         insort(self, pair)
 
     def remove(self, pair: tuple[float, bytes]) -> None:
-        """Take out a pair that is there."""
+        """Remove an existing pair."""
         del self[bisect_left(self, pair)]
 
     def index(self, pair: Any, *_: Any) -> int:
-        """Return the place of a pair that is there."""
+        """Return the index of an existing pair."""
         return bisect_left(self, pair)
 
     def bisect_left(self, pair: tuple[float, bytes]) -> int:
-        """Return how many pairs come before one."""
+        """Return the number of smaller pairs."""
         return bisect_left(self, pair)
 
 
 class SortedSet(dict[bytes, float]):
-    """Members and their scores; `put` and `discard` alone change it."""
+    """A sorted set value. Change it only through `put` and `discard`."""
 
     __slots__ = ("_members", "order", "size")
 
@@ -59,22 +59,22 @@ class SortedSet(dict[bytes, float]):
         super().__init__(pairs)
         order = Row(zip(self.values(), self, strict=True))
         order.sort()
-        # Pairs of score and member, the lowest first.
+        # (score, member) pairs, ascending.
         self.order: Row | SortedList[tuple[float, bytes]] = order if len(order) <= _ROW_MAX_COUNT else SortedList(order)
-        self.size = _EMPTY_BYTES + cost_of(self) + _PLACE_BYTES * len(self)  # about what it takes of memory, in bytes
-        # In an order of their own, from when on somebody scans them.
+        self.size = _EMPTY_BYTES + cost_of(self) + _PLACE_BYTES * len(self)  # approximate memory use in bytes
+        # Indexable copy of the members, built on the first scan.
         self._members: Members | None = None
 
     @property
     def members(self) -> Members:
-        """The members, to be scanned while scores change."""
+        """The members in an order that is independent of scores, for scans."""
         if self._members is None:
             self._members = Members(self)
             self.size += cost_of(self)
         return self._members
 
     def put(self, member: bytes, score: float) -> None:
-        """Give a member a score."""
+        """Set a member's score."""
         before = self.get(member)
         if before is not None:
             self.order.remove((before, member))
@@ -89,7 +89,7 @@ class SortedSet(dict[bytes, float]):
         self.order.add((score, member))
 
     def discard(self, member: bytes) -> bool:
-        """Remove a member; return whether it was there."""
+        """Remove a member. Return whether it existed."""
         score = self.pop(member, None)
         if score is None:
             return False
@@ -101,18 +101,18 @@ class SortedSet(dict[bytes, float]):
         return True
 
     def rank(self, member: bytes) -> int | None:
-        """Return how many members come before one, None where it is not there."""
+        """Return a member's rank, or None if it is absent."""
         score = self.get(member)
         return None if score is None else self.order.index((score, member))
 
     def between(self, low: float, high: float) -> Iterable[tuple[float, bytes]]:
-        """Return score and member of each from a score up to before another one."""
+        """Return the (score, member) pairs with ``low <= score < high``."""
         order = self.order
         begin, end = order.bisect_left((low, b"")), order.bisect_left((high, b""))
         return order[begin:end] if isinstance(order, Row) else order.islice(begin, end)
 
     def before_score(self, score: float, *, with_it: bool) -> int:
-        """Return how many members have a lower score, or, ``with_it``, one that is not higher."""
+        """Return the number of members with a lower score, or with a lower or equal one if ``with_it``."""
         if with_it:
             if score == inf:
                 return len(self)
@@ -120,11 +120,11 @@ class SortedSet(dict[bytes, float]):
         return self.order.bisect_left((score, b""))
 
     def before_member(self, member: bytes, *, with_it: bool) -> int:
-        """Return how many members come before a text, if they are in the order of their texts, as with the same score for all."""
+        """Return the number of members lexicographically before ``member``, assuming that order, as with equal scores."""
         if not self:
             return 0
         order = self.order
-        # Behind a text comes the same one with a zero byte more.
+        # A string's immediate successor is that string plus a zero byte.
         bound = member + b"\0" if with_it else member
         if order[0][0] == order[-1][0]:
             return order.bisect_left((order[0][0], bound))
@@ -134,8 +134,8 @@ class SortedSet(dict[bytes, float]):
 def _decode(data: bytes) -> SortedSet:
     try:
         rows = _rows.decode(data)
-    except msgspec.MsgspecError as fault:
-        raise MalformedMessageError(f"what should be a sorted set is damaged: {fault}") from None
+    except msgspec.MsgspecError as error:
+        raise MalformedMessageError(f"what should be a sorted set is damaged: {error}") from None
     members, scores = rows[::2], rows[1::2]
     if len(members) != len(scores) or not all(type(member) is bytes for member in members):
         raise MalformedMessageError("a sorted set has a member without a score")
@@ -145,8 +145,8 @@ def _decode(data: bytes) -> SortedSet:
 
 
 def _encoding(value: SortedSet, packing: Packing) -> str:
-    longest = packing.zset_max_listpack_value
-    small = len(value) <= packing.zset_max_listpack_entries and all(len(member) <= longest for member in value)
+    max_length = packing.zset_max_listpack_value
+    small = len(value) <= packing.zset_max_listpack_entries and all(len(member) <= max_length for member in value)
     return "listpack" if small else "skiplist"
 
 

@@ -1,6 +1,6 @@
-"""Streams: entries under growing ids, and the groups of consumers that read them.
+"""The stream type: entries with increasing ids, and consumer groups.
 
-Entries lie in nodes of bounded size, as in Redis: a trim that may be inexact removes whole nodes.
+As in Redis, entries are stored in nodes of limited size, and an approximate trim removes only whole nodes.
 """
 
 from __future__ import annotations
@@ -23,133 +23,133 @@ if TYPE_CHECKING:
 _Held = TypeVar("_Held")
 
 Id = tuple[int, int]
-"""Milliseconds and a number; both have 64 bits."""
+"""Milliseconds and a sequence number, 64 bits each."""
 
 Entry = tuple[Id, tuple[bytes, ...]]
-"""An id, and its fields, each followed by its value."""
+"""An id, and alternating fields and values."""
 
 ZERO: Final[Id] = (0, 0)
 LAST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)
 UNKNOWN: Final = -1
-"""The counter of a group of which nobody can say how many entries it has read."""
+"""A group's ``entries_read`` if it cannot be determined."""
 
 ENTRY_BYTES: Final = 200
 PENDING_BYTES: Final = 400
 _EMPTY_BYTES: Final = 1000
-_GONE_COUNT: Final = 16
+_STALE_IDS_COUNT: Final = 16
 
 
 def trim_limit(packing: Packing) -> int:
-    """Return how many entries an inexact trim removes at most, where it is not told: a hundred nodes, as in Redis."""
+    """Return the default LIMIT of an approximate trim: 100 nodes' worth of entries, as in Redis."""
     return min(100 * packing.stream_node_max_entries or 10_000, 1_000_000)
 
 
 def id_behind(before: Id) -> Id | None:
-    """Return the next id, None behind the last."""
+    """Return the next id, or None after the last possible one."""
     if before[1] < LAST[1]:
         return before[0], before[1] + 1
     return (before[0] + 1, 0) if before[0] < LAST[0] else None
 
 
 def id_before(behind: Id) -> Id | None:
-    """Return the id before one, None before the first."""
+    """Return the previous id, or None before the first possible one."""
     if behind[1]:
         return behind[0], behind[1] - 1
     return (behind[0] - 1, LAST[1]) if behind[0] else None
 
 
 def by_name(held: dict[bytes, _Held]) -> list[tuple[bytes, _Held]]:
-    """Return groups, or consumers, in the order in which Redis tells them; only that needs one."""
+    """Return groups or consumers sorted by name, as Redis lists them."""
     return sorted(held.items(), key=itemgetter(0))
 
 
 class Node(msgspec.Struct, array_like=True):
-    """Some entries."""
+    """A block of consecutive entries."""
 
     ids: list[Id]
     rows: list[tuple[bytes, ...]]
-    added: int = 0  # how many there ever were
-    size: int = 0  # how many bytes Redis would have packed for them
+    added: int = 0  # entries ever added, including deleted ones
+    size: int = 0  # size in bytes of the equivalent Redis listpack
 
 
 class Pending(msgspec.Struct, array_like=True):
-    """An entry that was delivered and not acknowledged."""
+    """An entry that was delivered but not acknowledged."""
 
-    consumer: bytes  # to whom
-    time_ms: int  # when it was delivered last, Unix milliseconds
-    count: int  # how often
+    consumer: bytes  # its current owner
+    time_ms: int  # last delivery time, in Unix milliseconds
+    count: int  # delivery count
 
 
 class Deliveries(dict[Id, Pending]):
-    """What was delivered and not acknowledged, by id."""
+    """A pending entries list (PEL), by id."""
 
     __slots__ = ("order",)
 
     def __init__(self) -> None:
-        self.order: list[Id] = []  # the ids in their order. They come so, for the most part. One that is gone stays until many are.
+        self.order: list[Id] = []  # sorted ids; most arrive in order, and removed ones are purged lazily
 
     def put(self, entry: Id, pending: Pending) -> None:
-        """Set what is known of an entry."""
+        """Add or update an entry."""
         order = self.order
         if entry not in self:
             if not order or entry > order[-1]:
                 order.append(entry)
             else:
-                at = bisect_left(order, entry)
-                if order[at] != entry:
-                    order.insert(at, entry)
+                index = bisect_left(order, entry)
+                if order[index] != entry:
+                    order.insert(index, entry)
         self[entry] = pending
 
     def take(self, entry: Id) -> Pending | None:
-        """Remove an entry, and return what was known of it; None where it is not there."""
+        """Remove and return an entry, or None if it is absent."""
         pending = self.pop(entry, None)
-        if len(self.order) > 2 * len(self) + _GONE_COUNT:
+        if len(self.order) > 2 * len(self) + _STALE_IDS_COUNT:
             self.order = [each for each in self.order if each in self]
         return pending
 
     def within(self, first: Id = ZERO, last: Id = LAST) -> Iterator[Id]:
-        """Yield the ids from one to another, both included, whatever changes meanwhile."""
+        """Yield the ids in an inclusive range. The list may change during the iteration."""
         order = self.order
-        for at in range(bisect_left(order, first), len(order)):
-            if order[at] > last:
+        for index in range(bisect_left(order, first), len(order)):
+            if order[index] > last:
                 return
-            if order[at] in self:
-                yield order[at]
+            if order[index] in self:
+                yield order[index]
 
     def in_order(self) -> Iterator[tuple[Id, Pending]]:
-        """Yield each id with what is known of it."""
+        """Yield the (id, pending entry) pairs in order."""
         for entry in self.within():
             yield entry, self[entry]
 
     @property
     def last_id(self) -> Id:
-        """The last id; there is one."""
+        """The highest id. The list must not be empty."""
         return next(entry for entry in reversed(self.order) if entry in self)
 
 
 class Consumer:
-    """One reader of a group."""
+    """A consumer in a group."""
 
     __slots__ = ("pending", "seen_ms")
 
     def __init__(self, seen_ms: int) -> None:
-        self.seen_ms = seen_ms  # when it was heard of last, Unix milliseconds
-        self.pending = Deliveries()  # the entries that it has yet to acknowledge, by id
+        self.seen_ms = seen_ms  # last activity, in Unix milliseconds
+        self.pending = Deliveries()  # its unacknowledged entries
 
 
 class Group:
-    """Consumers that share a stream."""
+    """A consumer group."""
 
     __slots__ = ("consumers", "entries_read", "last_id", "pending")
 
     def __init__(self, last_id: Id, entries_read: int) -> None:
-        self.last_id = last_id  # the last entry that was delivered to one of them
-        self.entries_read = entries_read  # how many entries were, `UNKNOWN` where nobody can say
-        self.pending = Deliveries()  # what was delivered and not acknowledged, by id
+        self.last_id = last_id  # the last delivered entry
+        self.entries_read = entries_read  # number of entries delivered, or `UNKNOWN`
+        self.pending = Deliveries()  # the unacknowledged entries of all consumers
         self.consumers: dict[bytes, Consumer] = {}
 
     def consumer(self, name: bytes, now_ms: int) -> Consumer:
-        """Return a consumer that is heard of now, a new one where there is none of that name."""
+        """Return a consumer, creating it if needed, and update its last activity."""
         consumer = self.consumers.get(name)
         if consumer is None:
             consumer = self.consumers[name] = Consumer(now_ms)
@@ -157,14 +157,14 @@ class Group:
         return consumer
 
     def deliver(self, entry: Id, name: bytes, pending: Pending) -> None:
-        """Note that an entry is pending at a consumer, and at no other."""
+        """Make an entry pending for one consumer, taking it from any other."""
         self.settle(entry)
         pending.consumer = name
         self.pending.put(entry, pending)
         self.consumers[name].pending.put(entry, pending)
 
     def settle(self, entry: Id) -> bool:
-        """Forget that an entry is pending; return whether it was."""
+        """Remove an entry from the pending lists. Return whether it was pending."""
         pending = self.pending.take(entry)
         if pending is None:
             return False
@@ -172,7 +172,7 @@ class Group:
         return True
 
     def drop(self, name: bytes) -> int | None:
-        """Remove a consumer; return how many entries were pending there, None where there is none of that name."""
+        """Remove a consumer. Return its number of pending entries, or None if it does not exist."""
         consumer = self.consumers.pop(name, None)
         if consumer is None:
             return None
@@ -182,13 +182,13 @@ class Group:
 
 
 class Stream:
-    """Entries in the order of their ids. It is a value though it has none."""
+    """A stream value. Unlike other collections, it exists even when empty."""
 
     __slots__ = ("_bytes", "_count", "added", "deleted_id", "groups", "last_id", "nodes")
 
     def __init__(self) -> None:
-        # `last_id`: the highest id that it ever had.
-        # `deleted_id`: the highest id that was deleted by itself.
+        # `last_id`: the highest id ever added.
+        # `deleted_id`: the highest id deleted by XDEL.
         self.last_id = self.deleted_id = ZERO
         self.added = 0
         self.nodes: list[Node] = []
@@ -208,22 +208,22 @@ class Stream:
 
     @property
     def size(self) -> int:
-        """About what it takes of memory, in bytes."""
+        """Approximate memory use in bytes."""
         pending = sum([len(group.pending) for group in self.groups.values()])
         return _EMPTY_BYTES + self._bytes + pending * PENDING_BYTES
 
     @property
     def first_id(self) -> Id:
-        """The id of the first entry, `ZERO` where there is none."""
+        """The id of the first entry, or `ZERO`."""
         return self.nodes[0].ids[0] if self.nodes else ZERO
 
     @property
     def top_id(self) -> Id:
-        """The id of the last entry, `ZERO` where there is none."""
+        """The id of the last entry, or `ZERO`."""
         return self.nodes[-1].ids[-1] if self.nodes else ZERO
 
     def fill(self, nodes: list[Node]) -> None:
-        """Take the entries of a saved stream. Raises ValueError if ids do not grow or something is missing."""
+        """Load the nodes of a saved stream. Raises ValueError if the ids do not increase or a node is incomplete."""
         _check(nodes)
         self.nodes = nodes
         self._count = sum([len(node.ids) for node in nodes])
@@ -249,16 +249,16 @@ class Stream:
         self.last_id = entry
 
     def get(self, entry: Id) -> tuple[bytes, ...] | None:
-        """Return the fields and values of an entry, None where there is none."""
+        """Return an entry's fields and values, or None."""
         number = self._node_of(entry)
         if number < 0:
             return None
         node = self.nodes[number]
-        at = bisect_left(node.ids, entry)
-        return node.rows[at] if at < len(node.ids) and node.ids[at] == entry else None
+        index = bisect_left(node.ids, entry)
+        return node.rows[index] if index < len(node.ids) and node.ids[index] == entry else None
 
     def delete(self, entry: Id) -> bool:
-        """Delete an entry; return whether it was there."""
+        """Delete an entry. Return whether it existed."""
         if self.get(entry) is None:
             return False
         number = self._node_of(entry)
@@ -270,7 +270,7 @@ class Stream:
         return True
 
     def range(self, first: Id = ZERO, last: Id = LAST, count: int = 0, *, reverse: bool = False) -> list[Entry]:
-        """Return the entries from one id to another, both included; so many at most, 0 for all."""
+        """Return up to ``count`` entries (0 for all) in an inclusive id range."""
         found: list[Entry] = []
         for entry in self._backwards(first, last) if reverse else self._forwards(first, last):
             found.append(entry)
@@ -279,12 +279,12 @@ class Stream:
         return found
 
     def trim(self, most: int | None, lowest: Id | None, *, whole_nodes: bool, limit: int = 0) -> int:
-        """Remove the first entries; return how many.
+        """Remove the oldest entries and return how many.
 
-        At most ``most`` entries stay, and none below ``lowest``; None is no bound. ``whole_nodes`` removes only whole nodes, and so
-        perhaps too little. ``limit`` is the most entries to remove, 0 for any number.
+        ``most`` is MAXLEN and ``lowest`` is MINID; None for no limit. ``whole_nodes`` makes the trim approximate. ``limit`` is the
+        maximum number to remove; 0 for no limit.
         """
-        removed = gone = 0
+        removed = removed_nodes = 0
         for node in self.nodes:
             count = len(node.ids)
             if (most is not None and self._count <= most) or (limit and removed + count > limit):
@@ -292,49 +292,49 @@ class Stream:
             if self._count - count >= most if most is not None else node.ids[-1] < (lowest or ZERO):
                 self._remove(node, 0, count)
                 removed += count
-                gone += 1
+                removed_nodes += 1
                 continue
             if not whole_nodes:
                 wanted = self._count - most if most is not None else bisect_left(node.ids, lowest or ZERO)
                 self._remove(node, 0, wanted)
                 removed += wanted
             break
-        del self.nodes[:gone]
+        del self.nodes[:removed_nodes]
         return removed
 
-    def _remove(self, node: Node, at: int, count: int) -> None:
-        self._bytes -= sum([ENTRY_BYTES + sum(map(bytes_cost, row)) for row in node.rows[at : at + count]])
+    def _remove(self, node: Node, index: int, count: int) -> None:
+        self._bytes -= sum([ENTRY_BYTES + sum(map(bytes_cost, row)) for row in node.rows[index : index + count]])
         self._count -= count
-        del node.ids[at : at + count], node.rows[at : at + count]
+        del node.ids[index : index + count], node.rows[index : index + count]
 
     def _node_of(self, entry: Id) -> int:
-        """Return the number of the node in which an id would be, -1 before the first."""
+        """Return the index of the node that would contain an id, or -1 before the first."""
         return bisect_right(self.nodes, entry, key=lambda node: node.ids[0]) - 1
 
     def _forwards(self, first: Id, last: Id) -> Iterator[Entry]:
         for number in range(max(0, self._node_of(first)), len(self.nodes)):
             node = self.nodes[number]
-            for at in range(bisect_left(node.ids, first), len(node.ids)):
-                if node.ids[at] > last:
+            for index in range(bisect_left(node.ids, first), len(node.ids)):
+                if node.ids[index] > last:
                     return
-                yield node.ids[at], node.rows[at]
+                yield node.ids[index], node.rows[index]
 
     def _backwards(self, first: Id, last: Id) -> Iterator[Entry]:
         for number in range(self._node_of(last), -1, -1):
             node = self.nodes[number]
-            for at in range(bisect_right(node.ids, last) - 1, -1, -1):
-                if node.ids[at] < first:
+            for index in range(bisect_right(node.ids, last) - 1, -1, -1):
+                if node.ids[index] < first:
                     return
-                yield node.ids[at], node.rows[at]
+                yield node.ids[index], node.rows[index]
 
-    # How far groups are
+    # Consumer group progress
 
     def has_gap_from(self, entry: Id) -> bool:
-        """Say whether an entry at or behind an id was deleted by itself, as far as is known."""
+        """Return whether an entry at or after an id may have been deleted by XDEL."""
         return bool(self._count) and self.deleted_id != ZERO and self.first_id <= self.deleted_id >= entry
 
     def place_of(self, entry: Id) -> int:
-        """Return how many entries there ever were up to an id, `UNKNOWN` where nobody can say."""
+        """Return the number of entries ever added up to an id, or `UNKNOWN`."""
         if not self.added:
             return 0
         if entry == self.last_id or (not self._count and entry <= self.last_id):
@@ -349,7 +349,7 @@ class Stream:
         return UNKNOWN
 
     def lag(self, group: Group) -> int | None:
-        """Return how many entries a group has yet to read, None where nobody can say."""
+        """Return the number of entries that a group has yet to read, or None if that is unknown."""
         if not self.added:
             return 0
         read = group.entries_read
@@ -403,8 +403,8 @@ def _decode(data: bytes) -> Stream:
                 group.consumers[name] = Consumer(seen_ms)
             for entry, pending in each.pending:
                 group.deliver(entry, pending.consumer, pending)
-    except (msgspec.MsgspecError, KeyError, ValueError) as fault:
-        raise MalformedMessageError(f"what should be a stream is damaged: {fault}") from None
+    except (msgspec.MsgspecError, KeyError, ValueError) as error:
+        raise MalformedMessageError(f"what should be a stream is damaged: {error}") from None
     return stream
 
 

@@ -1,4 +1,4 @@
-"""Strings: plain bytes."""
+"""The string type: plain ``bytes``."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _EMBEDDED_MAX_BYTES: Final = 44
 
 
 def _string_encoding(value: bytes, packing: Packing) -> str:
-    """Return what Redis would call the encoding of a newly set value of that content.
+    """Return the encoding that Redis reports for a newly set value.
 
-    In Redis a value that APPEND, SETRANGE or SETBIT made is ``raw`` whatever its length; here nothing but the content is known.
+    In Redis, a value made by APPEND, SETRANGE or SETBIT is ``raw`` at any length. Here only the content is known.
     """
     if len(value) <= _INT64_MAX_BYTES:
         try:

@@ -1,4 +1,4 @@
-"""The binary protocol between nodes: bytes in, events out."""
+"""The binary protocol between nodes, without I/O: bytes in, events out."""
 
 from hypercache.wire.codes import Capability, ErrorCode, NodeType, Operation, Status
 from hypercache.wire.decoder import Decoder

@@ -1,4 +1,4 @@
-"""Captures (pcap files) into the bytes of their TCP streams."""
+"""Reassembles TCP streams from pcap files."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Segment(msgspec.Struct, frozen=True):
 
 
 class Stream:
-    """One direction of a TCP connection, put in order."""
+    """One direction of a TCP connection, reassembled."""
 
     def __init__(self) -> None:
         self._next: int | None = None
@@ -39,7 +39,7 @@ class Stream:
         self.data = bytearray()
 
     def add(self, segment: Segment) -> None:
-        """Take a segment: drop repeated bytes, keep early ones. Raises MalformedMessageError if a gap keeps too much waiting."""
+        """Add a segment, dropping retransmitted bytes and buffering early ones. Raises MalformedMessageError if too many."""
         sequence = segment.sequence + 1 if segment.syn else segment.sequence
         if self._next is None or segment.syn:
             self._next = sequence
@@ -52,14 +52,14 @@ class Stream:
         while progress:
             progress = False
             for early in list(self._early):
-                behind = (self._next - early) & 0xFFFFFFFF
+                overlap = (self._next - early) & 0xFFFFFFFF
                 payload = self._early[early]
-                if behind < 1 << 31:
+                if overlap < 1 << 31:
                     del self._early[early]
                     self._early_bytes -= len(payload)
-                    if behind < len(payload):
-                        self.data += payload[behind:]
-                        self._next = (self._next + len(payload) - behind) & 0xFFFFFFFF
+                    if overlap < len(payload):
+                        self.data += payload[overlap:]
+                        self._next = (self._next + len(payload) - overlap) & 0xFFFFFFFF
                     progress = True
 
 
@@ -84,25 +84,25 @@ def _segments(file: BinaryIO) -> Iterator[Segment]:
         if size > _PACKET_MAX_BYTES:
             raise MalformedMessageError(f"a packet of {size} bytes: the capture is damaged")
         packet = file.read(size)
-        at = _LINK_HEADER_BYTES[link_type]
+        pos = _LINK_HEADER_BYTES[link_type]
         if link_type == _ETHERNET and packet[12:14] == _VLAN:
-            at += 4
-        segment = _segment(packet[at:])
+            pos += 4
+        segment = _segment(packet[pos:])
         if segment is not None:
             yield segment
 
 
 def _segment(packet: bytes) -> Segment | None:
-    """Return the TCP segment of an IP packet, None where it holds none."""
+    """Return the TCP segment of an IP packet, or None."""
     version = packet[0] >> 4 if packet else 0
     if version == 4 and len(packet) >= 20 and packet[9] == _TCP:
         start = (packet[0] & 0x0F) * 4
         end = int.from_bytes(packet[2:4], "big") or len(packet)
-        addresses = [".".join(map(str, packet[at : at + 4])) for at in (12, 16)]
+        addresses = [".".join(map(str, packet[pos : pos + 4])) for pos in (12, 16)]
     elif version == 6 and len(packet) >= 40 and packet[6] == _TCP:
         start = 40
         end = 40 + int.from_bytes(packet[4:6], "big")
-        addresses = ["[" + packet[at : at + 16].hex(":", 2) + "]" for at in (8, 24)]
+        addresses = ["[" + packet[pos : pos + 16].hex(":", 2) + "]" for pos in (8, 24)]
     else:
         return None
     tcp = packet[start:end]

@@ -1,16 +1,17 @@
-"""From a declaration to specialised functions.
+"""Generates encoders and decoders from message declarations.
 
-Interpreting a declaration for each message would cost several times what the message itself does, so each declaration is turned
-into the source of straight-line functions once, when its class is declared, as `dataclasses` does it:
+Interpreting a declaration for each message would be several times slower, so each one is compiled once into straight-line
+functions, as `dataclasses` does:
 
-- ``encode_payload(message) -> bytes`` and ``encode_frame(message) -> bytes``,
-- ``decode_payload(payload) -> message``,
-- ``encode_body(message) -> bytes`` and ``decode_body(body) -> message``: the same for version 0x02, with a `TrailingFlag`,
-- ``encode_pieces(message) -> tuple of bytes`` and ``decode_pieces(pieces) -> message``: the same for long bodies: of what they
-  consist, without a copy; and from a body that came in pieces, with one copy of its last field, or none where that is a piece,
-- ``read_entry(data, at) -> (entry, end)``, for entries of lists.
+- ``encode_payload(message) -> bytes`` and ``encode_frame(message) -> bytes``.
+- ``decode_payload(payload) -> message``.
+- ``encode_body(message) -> bytes`` and ``decode_body(body) -> message``: the same for version 0x02, with a `TrailingFlag`.
+- ``encode_pieces(message) -> tuple of bytes`` and ``decode_pieces(pieces) -> message``: for large bodies. Encoding copies nothing;
+  decoding copies the last field once, or not at all if it is a piece of its own.
+- ``read_entry(data, at) -> (entry, end)``, for list entries.
 
-With a compiled core its `Layout` encodes and decodes by the same declaration, and leaves to these functions what is wrong or long.
+With the compiled core, its `Layout` encodes and decodes from the same declaration, and falls back to these functions for invalid or
+large messages.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ BASE_VERSION: Final = 1
 
 
 class _Source:
-    """Lines of a function under construction."""
+    """Source lines of a function being generated."""
 
     def __init__(self, head: str) -> None:
         self.lines = [head]
@@ -40,13 +41,13 @@ class _Source:
 
     def build(self, name: str, names: dict[str, Any]) -> Callable[..., Any]:
         namespace = dict(names)
-        exec(compile("\n".join(self.lines), f"<codec of {name}>", "exec"), namespace)  # noqa: S102 - our own source, see above
+        exec(compile("\n".join(self.lines), f"<codec of {name}>", "exec"), namespace)  # noqa: S102 - generated here from trusted declarations
         function: Callable[..., Any] = namespace[self.lines[0].split("(")[0].removeprefix("def ")]
         return function
 
 
 def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], make: type[Any]) -> dict[str, Any]:
-    """Return a declaration's functions by name, and its ``LAYOUT``. Entries have the type -1; ``make`` takes the fields."""
+    """Return a declaration's functions by name, and its ``LAYOUT``. List entries have type -1. ``make`` is the constructor."""
     trailing = parts[-1] if parts and isinstance(parts[-1], kinds.TrailingFlag) else None
     if trailing is not None:
         parts = parts[:-1]
@@ -84,7 +85,7 @@ def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], mak
 
 
 def _layout(make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool) -> Any:
-    """Return the declaration as compiled code has it; None where there is none, or it leaves this one to Python."""
+    """Return the compiled core's layout for a declaration, or None if there is no core or it does not support it."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Layout
@@ -231,13 +232,13 @@ def _reader(name: str, head: Sequence[kinds.Part], tail: Sequence[kinds.Part], n
             source.add(f"end = at + n_{part.name}")
             source.add("if end > len(data):")
             source.add(f"raise Malformed('{name}: the length of {part.name} exceeds the payload')", 2)
-            _add_taken(source, name, part)
+            _add_field_read(source, name, part)
             source.add("at = end")
     source.add(f"return make({_fields([*head, *tail])}), at")
     return source.build(name, names)
 
 
-def _add_taken(source: _Source, name: str, part: kinds.Part, indent: int = 1) -> None:
+def _add_field_read(source: _Source, name: str, part: kinds.Part, indent: int = 1) -> None:
     if not isinstance(part, kinds.Text | kinds.ShortText):
         source.add(f"f_{part.name} = data[at:end]", indent)
         return
@@ -248,7 +249,7 @@ def _add_taken(source: _Source, name: str, part: kinds.Part, indent: int = 1) ->
 
 
 def _payload_decoder(name: str, names: dict[str, Any]) -> Callable[..., Any]:
-    # Bytes behind a complete layout are ignored: a later version may add them.
+    # Trailing bytes are ignored, so that later versions can add fields.
     source = _Source("def decode_payload(payload):")
     source.add("return read(payload, 0)[0]")
     return source.build(name, names)
@@ -257,7 +258,7 @@ def _payload_decoder(name: str, names: dict[str, Any]) -> Callable[..., Any]:
 def _pieces_decoder(
     head: Sequence[kinds.Part], tail: Sequence[kinds.Part], names: dict[str, Any], name: str, trailing: kinds.Part | None
 ) -> Callable[..., Any]:
-    """Have the last field put together from the pieces, where the first one holds all others; else join them before."""
+    """Generate a decoder that builds the last field directly from the pieces if the first piece has all other fields."""
     source = _Source("def decode_pieces(pieces):")
     last = tail[-1] if tail and trailing is None else None
     if isinstance(last, kinds.Blob | kinds.Rest) and all(isinstance(part, kinds.Blob | kinds.Text) for part in tail[:-1]):
@@ -274,7 +275,7 @@ def _pieces_decoder(
         source.add(f"at = {size}", 3)
         for part in tail[:-1]:
             source.add(f"end = at + n_{part.name}", 3)
-            _add_taken(source, name, part, 3)
+            _add_field_read(source, name, part, 3)
             source.add("at = end", 3)
         source.add(f"f_{last.name} = pieces[1] if at == len(data) and len(pieces) == 2 else b''.join((data[at:], *pieces[1:]))", 3)
         source.add(f"return make({_fields([*head, *tail])})", 3)

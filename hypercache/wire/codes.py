@@ -1,4 +1,4 @@
-"""The numbers of the protocol that have names: error codes, statuses, operations, node types, capabilities."""
+"""Named constants of the protocol: error codes, statuses, operations, node types, capabilities."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum, IntFlag
 
 
 class ErrorCode(IntEnum):
-    """Error codes of a GenericError; their low byte in one-byte fields."""
+    """Error codes of a GenericError. One-byte fields carry the low byte."""
 
     UNKNOWN_MESSAGE_TYPE = 0x0001
     INVALID_VERSION = 0x0002
@@ -20,9 +20,9 @@ class ErrorCode(IntEnum):
     NOT_LEADER = 0x0102
     STALE_RING = 0x0103
     SHUTTING_DOWN = 0x0104
-    """Of a ReplicateResponse: the receiver holds a later stamp (consistency.md, rule 7)."""
+    """In a ReplicateResponse: the receiver has a later stamp (consistency.md, rule 7)."""
     REPLACED = 0x0108
-    """Of a NodeJoinResponse: another process runs as the same node, and stays (consistency.md, rule 14)."""
+    """In a NodeJoinResponse: another process runs as the same node and takes precedence (consistency.md, rule 14)."""
 
 
 class Status(IntEnum):
@@ -34,7 +34,7 @@ class Status(IntEnum):
 
 
 class Operation(IntEnum):
-    """What a ReplicateData does."""
+    """The operation of a ReplicateData."""
 
     SET = 1
     DELETE = 2
@@ -55,7 +55,7 @@ class NodeType(IntEnum):
 
 
 class Capability(IntFlag):
-    """What a node can do, as it says in Hello and NodeJoinRequest."""
+    """Features that a node advertises in Hello and NodeJoinRequest."""
 
     CUCKOO_FILTERS = 1 << 0
     COMPRESSION = 1 << 1
@@ -65,22 +65,22 @@ class Capability(IntFlag):
     TRACING = 1 << 5
     STAMPS = 1 << 6
     TYPES = 1 << 7
-    """Values that are no strings, and what comes with them: transactions, and channels."""
+    """Non-string values, transactions and pub/sub."""
     FIELDS = 1 << 8
-    """Hashes some of whose fields expire."""
+    """Hashes with per-field TTLs."""
     USERS = 1 << 9
-    """It minds what users may do, and knows the entries that change them."""
+    """Enforces ACLs and understands the log entries that change users."""
     ORDERED_SLOTS = 1 << 10
-    """It knows rings in which the slots lie in their order."""
+    """Understands rings whose slots are placed in order."""
     JOINT_ANSWERS = 1 << 11
-    """It takes one RecordsTaken for several ReplicateData."""
-    # Bit 12 is not to be used: there are nodes that mean seals by HMAC with it.
+    """Accepts one RecordsTaken for several ReplicateData."""
+    # Do not reuse bit 12: some nodes use it for HMAC seals.
     SEALS = 1 << 13
-    """Where frames are signed, it takes one Seal for all of a write."""
+    """On signed links, accepts one Seal per write."""
     DRAINING = 1 << 14
     """It knows QuorumPause, and closes its clients before it is removed from the cluster."""
     RELAY = 1 << 15
-    """It relays the links of other nodes, and accepts relayed links."""
+    """Relays the links of other nodes, and accepts relayed links."""
     FIELD_OPTIONS = 1 << 20
     """It accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
 
@@ -93,20 +93,20 @@ class RelayKind(IntEnum):
     PROBE_REPLY = 1
     OPEN = 2
     DATA = 3
-    """Bytes of the tunnel, from the offset on."""
+    """Bytes of the tunnel, starting at the offset."""
     ACK = 4
     """The sender has read the tunnel up to the offset."""
     CLOSE = 5
 
 
 class CommandFlag(IntFlag):
-    """What a Command says of the commands in it."""
+    """Flags of a Command."""
 
     READ_REPLICA = 1 << 0
-    """They are reads, and any replica of their slots may answer."""
+    """The commands are reads that any replica of their slots may serve."""
     TRACKED = 1 << 1
-    """The sender's clients are to hear when what is read changes: it is told once, by Invalidate."""
+    """The sender's clients track the keys that they read: send one Invalidate when a key changes."""
     TELLS_OWN = 1 << 2
-    """Of what these commands write the sender tells its clients itself, since one of them wants to hear nothing of it."""
+    """The sender itself notifies its clients of these writes, because one of them uses NOLOOP."""
     KEPT = 1 << 3
-    """The sender keeps them for a moment: a ReplicateData to it may refer to a value in them."""
+    """The sender briefly retains the commands, so a ReplicateData to it may refer to a value in them."""

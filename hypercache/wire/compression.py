@@ -1,4 +1,4 @@
-"""The body of a frame, compressed: one zstd frame, or one LZ4 frame (wire-protocol.md, section 3)."""
+"""Compression of frame bodies as one zstd or LZ4 frame (wire-protocol.md, section 3)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from hypercache.errors import MalformedMessageError
 from hypercache.limits import COMPRESSION_WINDOW_MAX_BYTES
 
 _ZSTD_LEVEL: Final = 1
-"""Of 64 KiB of JSON it leaves a seventh in 85 µs; level 3 leaves no less in 100, level -5 a quarter in 65."""
+"""Compresses 64 KiB of JSON to 14% in 85 µs. Level 3 is no smaller and takes 100 µs; level -5 gives 25% in 65 µs."""
 
 _LZ4_LEVEL: Final = 0
-"""Leaves a quarter in 47 µs; from level 3 up it leaves a fifth in 430."""
+"""Gives 25% in 47 µs. Levels from 3 up give 20% in 430 µs."""
 
 
 class Codec(IntEnum):
@@ -26,7 +26,7 @@ class Codec(IntEnum):
 
 
 class Deflater:
-    """Compresses bodies, in one thread. It keeps the zstd context, which saves 20 µs a body."""
+    """Compresses bodies. Reuses the zstd context, which saves 20 µs per body. Not thread-safe."""
 
     __slots__ = ("_zstd", "codec")
 
@@ -43,7 +43,7 @@ class Deflater:
 
 
 class Inflater:
-    """Inflates bodies of either codec, one after the other, bounded by what is announced; not for several threads at a time."""
+    """Decompresses bodies of either codec, limited to their announced size. Not thread-safe."""
 
     __slots__ = ("_lz4", "_zstd")
 
@@ -52,12 +52,12 @@ class Inflater:
         self._lz4 = lz4.frame.LZ4FrameDecompressor()
 
     def inflate(self, codec: Codec, data: bytes | memoryview, raw_length: int) -> bytes:
-        """Return the inflated body; never more than one byte beyond ``raw_length`` is produced.
+        """Return the decompressed body. At most one byte more than ``raw_length`` is ever produced.
 
-        Raises MalformedMessageError if the data is damaged, is not exactly one frame, or does not inflate to ``raw_length`` bytes.
+        Raises MalformedMessageError if the data is corrupt, is not exactly one frame, or does not give ``raw_length`` bytes.
         """
         if not raw_length:
-            # No empty body has ever shrunk, and zstandard looks at nothing behind the header of an empty frame.
+            # An empty body is never compressed, and zstandard ignores everything after the header of an empty frame.
             raise MalformedMessageError("a compressed body of no bytes")
         try:
             body = self._inflate_zstd(data, raw_length) if codec is Codec.ZSTD else self._inflate_lz4(data, raw_length)
@@ -68,7 +68,7 @@ class Inflater:
         return body
 
     def _inflate_zstd(self, data: bytes | memoryview, raw_length: int) -> bytes | None:
-        # A frame that says its size gets a buffer of that size whatever the limit, one that does not a buffer of the limit.
+        # If the frame declares its size, zstandard allocates that much regardless of the limit, so check it first.
         if zstandard.frame_content_size(data) not in (-1, raw_length):
             return None
         return self._zstd.decompress(data, max_output_size=raw_length, allow_extra_data=False)
@@ -86,5 +86,5 @@ def compress(codec: Codec, body: bytes) -> bytes:
 
 
 def decompress(codec: Codec, data: bytes, raw_length: int) -> bytes:
-    """Return one body inflated, as `Inflater.inflate` does it."""
+    """Return one body decompressed; see `Inflater.inflate`."""
     return Inflater().inflate(codec, data, raw_length)

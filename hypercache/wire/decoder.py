@@ -1,6 +1,6 @@
-"""Bytes in, events out (wire-protocol.md, section 2).
+"""Incremental frame decoder with resynchronization (wire-protocol.md, section 2).
 
-The decoder never raises on a peer's bytes, yields the same events however the bytes are cut, and does work that is linear in them.
+The decoder never raises on a peer's bytes, yields the same events however the input is split, and runs in linear time.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _UNAUTHENTICATED_LIMITS: Final = (SMALL_FRAME_BYTES,) * 256
 
 
 class Decoder:
-    """The frames of one link."""
+    """Decodes the frames of one link."""
 
     __slots__ = (
         "_authenticated",
@@ -72,25 +72,25 @@ class Decoder:
         authenticated: bool = True,
     ) -> None:
         self._schema = schema
-        self._max_frame = max_frame  # the longest payload of the types that may be long, in bytes
-        self._resync_bytes_max = resync_bytes_max  # how much garbage since the last sound frame ends the link
-        self._errors_max = errors_max  # how many version, checksum and length errors since then do
+        self._max_frame = max_frame  # maximum payload of the large message types, in bytes
+        self._resync_bytes_max = resync_bytes_max  # garbage bytes since the last valid frame that close the link
+        self._errors_max = errors_max  # version, checksum and length errors since then that close it
         self.authenticated = authenticated
-        self.extended = False  # whether version 0x02 was agreed on; else such a frame is of an unknown version
-        self.strict = False  # whether any garbage or mismatch ends the link: after Hello, and over TLS
-        # Stop behind each message of the handshake, for it changes how what follows is read; ``feed(b"")`` goes on.
+        self.extended = False  # whether version 0x02 was negotiated; if not, it counts as unknown
+        self.strict = False  # whether any garbage or mismatch closes the link: after Hello, and over TLS
+        # Stop after each handshake message, because it changes how the rest is read. ``feed(b"")`` resumes.
         self.stepwise = False
-        self.stopped = False  # it has stopped so
-        self.greeting = b""  # the frame of the Hello or HelloReply that was decoded last, as sent
-        self.raw_version = _NONE  # frames of this version are reported as `Frame`s, for layers to work on; -1 for none
-        self.only_version = _NONE  # a frame of any other version ends the link; -1 for no such rule
-        # A frame that is compressed or signed is malformed: where that was agreed on, layers have seen to it before.
+        self.stopped = False  # whether decoding has stopped for that reason
+        self.greeting = b""  # the raw frame of the last Hello or HelloReply
+        self.raw_version = _NONE  # frames of this version are reported as raw `Frame`s for the layers; -1 for none
+        self.only_version = _NONE  # a frame of any other version closes the link; -1 to allow all
+        # Treat compressed or signed frames as malformed: if those features were negotiated, layers have already removed them.
         self.bare = False
-        self.broken = False  # whether the link must close; nothing is decoded any more
-        # What was read and not yet decoded, and how much there must be before a look at it is worth anything.
+        self.broken = False  # whether the link must close; nothing more is decoded
+        # Undecoded input, and the length that it must reach before decoding can make progress.
         self._held = bytearray()
         self._needed = HEADER_BYTES
-        # The place in the stream at which `_held` begins.
+        # The stream offset of the buffered input.
         self._offset = 0
         self._garbage = 0
         self._resync_bytes = 0
@@ -99,7 +99,7 @@ class Decoder:
 
     @property
     def authenticated(self) -> bool:
-        """Whether the peer may send long frames."""
+        """Whether the peer may send large frames."""
         return self._authenticated
 
     @authenticated.setter
@@ -109,31 +109,31 @@ class Decoder:
 
     @property
     def limits(self) -> tuple[int, ...]:
-        """By the type byte, the longest payload that is taken now, in bytes."""
+        """The current payload limit in bytes, indexed by message type."""
         return self._limits
 
     @property
     def pending_bytes(self) -> int:
-        """How many bytes of an unfinished frame are held."""
+        """The number of buffered bytes of an incomplete frame."""
         return len(self._held)
 
     @property
     def awaited_bytes(self) -> int:
-        """How long the unfinished frame will be, header and all; 0 where none is begun (a header counts once it is whole)."""
+        """The total size of the incomplete frame, or 0 until its header is complete."""
         return self._needed if self._held and self._needed > HEADER_BYTES else 0
 
     @property
     def has_faults(self) -> bool:
-        """Whether there were errors, or garbage, since the last sound frame."""
+        """Whether there were errors or garbage since the last valid frame."""
         return bool(self._errors or self._resync_bytes)
 
     def take_back(self) -> bytes:
-        """Return what is held, and forget it: behind the handshake it may have to be verified first."""
+        """Remove and return the buffered input. After the handshake it may have to be verified first."""
         held, self._held = bytes(self._held), bytearray()
         return held
 
     def feed(self, data: bytes) -> list[Event]:
-        """Decode what was read; return all events, in order. `Broken` is the last that ever comes."""
+        """Decode input and return the events in order. `Broken` is always the last event."""
         events: list[Event] = []
         if self.broken:
             return events
@@ -143,62 +143,62 @@ class Decoder:
             if len(self._held) < self._needed:
                 return events
             data = bytes(self._held)
-        at = self._decode(data, events)
+        pos = self._decode(data, events)
         if self.broken:
             self._held = bytearray()
             return events
-        self._offset += at
-        self._held = bytearray(memoryview(data)[at:]) if at < len(data) else bytearray()
+        self._offset += pos
+        self._held = bytearray(memoryview(data)[pos:]) if pos < len(data) else bytearray()
         return events
 
     def _decode(self, data: bytes, events: list[Event]) -> int:
-        """Decode from the start of ``data``; return where what cannot be decided yet begins."""
-        at = 0
+        """Decode ``data`` and return the offset of the first undecided byte."""
+        pos = 0
         end = len(data)
         by_type = self._schema.by_type
         while not self.broken:
             self._needed = HEADER_BYTES
-            if end - at < HEADER_BYTES:
-                # Even a part of a header may show that this is no frame.
-                if data.startswith(MAGIC, at) or MAGIC.startswith(data[at:end]):
-                    return at
-                at = self._skip(data, at, events)
+            if end - pos < HEADER_BYTES:
+                # Even a partial header may show that this is not a frame.
+                if data.startswith(MAGIC, pos) or MAGIC.startswith(data[pos:end]):
+                    return pos
+                pos = self._skip(data, pos, events)
                 continue
-            magic, version, message_type, length, checksum = HEADER.unpack_from(data, at)
+            magic, version, message_type, length, checksum = HEADER.unpack_from(data, pos)
             if magic != MAGIC_NUMBER:
-                at = self._skip(data, at, events)
+                pos = self._skip(data, pos, events)
                 continue
             if length > self._limits[message_type]:
-                at = self._refuse(at, TooLarge(message_type, length, self._limits[message_type]), events)
+                pos = self._refuse(pos, TooLarge(message_type, length, self._limits[message_type]), events)
                 continue
-            stop: int = at + HEADER_BYTES + length
+            stop: int = pos + HEADER_BYTES + length
             if stop > end:
-                self._needed = stop - at
-                return at
-            greets = self.stepwise and message_type in _HANDSHAKE
-            if not (self._garbage or greets) and (scanned := self._scan(data, at, version, message_type, events)) > at:
-                self._sound()
-                at = scanned
+                self._needed = stop - pos
+                return pos
+            is_handshake = self.stepwise and message_type in _HANDSHAKE
+            if not (self._garbage or is_handshake) and (scanned := self._scan(data, pos, version, message_type, events)) > pos:
+                self._reset_errors()
+                pos = scanned
                 continue
-            payload = data[at + HEADER_BYTES : stop]
+            payload = data[pos + HEADER_BYTES : stop]
             computed = crc32(payload)
             if computed != checksum:
                 self._failed_bytes += length
-                if self._failed_bytes > 4 * self._max_frame + 16 * (self._offset + at):
+                if self._failed_bytes > 4 * self._max_frame + 16 * (self._offset + pos):
                     self._break("too many damaged frames", events)
                     break
-                at = self._refuse(at, BadChecksum(message_type, computed), events)
+                pos = self._refuse(pos, BadChecksum(message_type, computed), events)
                 continue
             self._flush_garbage(events)
             if version != self.only_version and self.only_version != _NONE:
                 self._break(f"a frame of version {version} where only {self.only_version} is allowed", events)
                 break
             if version == self.raw_version:
-                self._sound()
+                self._reset_errors()
                 events.append((message_type, payload))
                 stop = self._scan_raw(data, stop, end, events)
             elif version == BASE_VERSION:
-                self._sound()
+                self._reset_errors()
                 cls = by_type(message_type)
                 if cls is None:
                     events.append(UnknownType(message_type, payload, version))
@@ -208,59 +208,59 @@ class Decoder:
                     except MalformedMessageError as error:
                         self._malformed(message_type, error, events)
                         break
-                    if greets:
-                        self.greeting = data[at:stop]
+                    if is_handshake:
+                        self.greeting = data[pos:stop]
                         self.stopped = True
                         return stop
             elif version == EXTENDED_VERSION and self.extended:
-                self._sound()
+                self._reset_errors()
                 self.open(EXTENDED_VERSION, message_type, payload, events)
             else:
                 events.append(BadVersion(version, message_type))
                 self._count_error(events)
-            at = stop
-        return at
+            pos = stop
+        return pos
 
-    def _scan(self, data: bytes, at: int, version: int, message_type: int, events: list[Event]) -> int:
-        """Have compiled code take a run of sound frames of one type; return where it ends."""
+    def _scan(self, data: bytes, pos: int, version: int, message_type: int, events: list[Event]) -> int:
+        """Let the compiled core decode a run of valid frames of one type. Return where it ends."""
         if version == self.raw_version or self.only_version not in (_NONE, version):
-            return at
+            return pos
         cls = self._schema.by_type(message_type)
         if cls is None or cls.LAYOUT is None:
-            return at
+            return pos
         if version == BASE_VERSION:
-            at = cls.LAYOUT.scan(data, at, self._limits[message_type], events.append)
+            pos = cls.LAYOUT.scan(data, pos, self._limits[message_type], events.append)
         elif self.extended:
-            at = cls.LAYOUT.scan(data, at, self._limits[message_type], events.append, Extended, Extension)
-        return at
+            pos = cls.LAYOUT.scan(data, pos, self._limits[message_type], events.append, Extended, Extension)
+        return pos
 
-    def _scan_raw(self, data: bytes, at: int, end: int, events: list[Event]) -> int:
-        """Take a run of sound frames for the layers; return where it ends: before anything else, which takes twice as long."""
+    def _scan_raw(self, data: bytes, pos: int, end: int, events: list[Event]) -> int:
+        """Collect a run of valid raw frames for the layers, twice as fast as the general loop. Return where it ends."""
         version, limits, unpack, append = self.raw_version, self._limits, HEADER.unpack_from, events.append
         last = end - HEADER_BYTES
-        while at <= last:
-            magic, found, message_type, length, checksum = unpack(data, at)
-            stop: int = at + HEADER_BYTES + length
+        while pos <= last:
+            magic, found, message_type, length, checksum = unpack(data, pos)
+            stop: int = pos + HEADER_BYTES + length
             if magic != MAGIC_NUMBER or found != version or stop > end or length > limits[message_type]:
                 break
-            payload = data[at + HEADER_BYTES : stop]
+            payload = data[pos + HEADER_BYTES : stop]
             if crc32(payload) != checksum:
                 break
             append((message_type, payload))
-            at = stop
-        return at
+            pos = stop
+        return pos
 
     def open_all(self, version: int, frames: list[Any]) -> list[Any]:
-        """Decode sound frames that came through layers.
+        """Decode valid frames that have passed through the layers.
 
-        Anything but a `Frame` among them stays as it is. Returns the events, up to one that breaks the link. What had broken it
-        before came after these frames.
+        Items other than `Frame`s are passed through. Returns the events, up to one that breaks the link. An earlier break does not
+        stop this, because it came after these frames.
         """
         events: list[Any] = []
-        place = 0
-        while place < len(frames):
-            frame = frames[place]
-            place += 1
+        index = 0
+        while index < len(frames):
+            frame = frames[index]
+            index += 1
             if frame.__class__ is not tuple:
                 events.append(frame)
                 continue
@@ -271,11 +271,11 @@ class Decoder:
             cls = self._schema.by_type(message_type)
             if version == EXTENDED_VERSION and cls is not None and cls.LAYOUT is not None:
                 # As in `_decode`.
-                place = cls.LAYOUT.open_run(frames, place, events.append, Extended, Extension)
+                index = cls.LAYOUT.open_run(frames, index, events.append, Extended, Extension)
         return events
 
     def open(self, version: int, message_type: int, payload: bytes, events: list[Event]) -> None:
-        """Decode the payload of a sound frame: extension and body, or just the body in version 0x01. ``events`` gets the result."""
+        """Decode a valid frame's payload into ``events``: extension and body, or only a body in version 0x01."""
         cls = self._schema.by_type(message_type)
         extension: Extension | None = None
         size = len(payload)
@@ -295,36 +295,36 @@ class Decoder:
         except MalformedMessageError as error:
             self._malformed(message_type, error, events)
 
-    def _skip(self, data: bytes, at: int, events: list[Event]) -> int:
-        """Skip to the next magic, or to what may become one at the end; return where that is."""
+    def _skip(self, data: bytes, pos: int, events: list[Event]) -> int:
+        """Skip to the next magic number, or to a partial one at the end, and return its offset."""
         if self.strict:
             self._break("bytes that are no frame", events)
-            return at
-        found = data.find(MAGIC, at + 1)
+            return pos
+        found = data.find(MAGIC, pos + 1)
         if found < 0:
-            found = _partial_magic(data, at + 1)
-        self._garbage += found - at
-        self._resync_bytes += found - at
+            found = _partial_magic(data, pos + 1)
+        self._garbage += found - pos
+        self._resync_bytes += found - pos
         if self._resync_bytes > self._resync_bytes_max:
             self._break(f"more than {self._resync_bytes_max} bytes without a sound frame", events)
         return found
 
-    def _refuse(self, at: int, event: TooLarge | BadChecksum, events: list[Event]) -> int:
-        """Report a bad header and return where the search goes on: right behind its magic."""
+    def _refuse(self, pos: int, event: TooLarge | BadChecksum, events: list[Event]) -> int:
+        """Report a bad header, and return the offset after its magic number, where the search resumes."""
         self._flush_garbage(events)
         events.append(event)
         if self.strict:
             self._break("a damaged frame", events)
         else:
             self._count_error(events)
-        return at + len(MAGIC)
+        return pos + len(MAGIC)
 
     def _flush_garbage(self, events: list[Event]) -> None:
         if self._garbage:
             events.append(Garbage(self._garbage))
             self._garbage = 0
 
-    def _sound(self) -> None:
+    def _reset_errors(self) -> None:
         self._resync_bytes = 0
         self._errors = 0
 
@@ -342,10 +342,10 @@ class Decoder:
         events.append(Broken(reason))
 
 
-def _partial_magic(data: bytes, at: int) -> int:
-    """Return where a beginning of the magic at the end of ``data`` starts, not before ``at``; the end where there is none."""
+def _partial_magic(data: bytes, pos: int) -> int:
+    """Return the offset of a partial magic number at the end of ``data``, not before ``pos``, or else the end."""
     for length in (3, 2, 1):
         start = len(data) - length
-        if start >= at and MAGIC.startswith(data[start:]):
+        if start >= pos and MAGIC.startswith(data[start:]):
             return start
     return len(data)

@@ -1,4 +1,4 @@
-"""The tables of the protocol's documentation, from the declarations."""
+"""Generates the protocol documentation's tables from the message declarations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def message_table(schema: Schema = SCHEMA) -> str:
 
 
 def layout(cls: type[Message]) -> str:
-    """Return a declaration in words."""
+    """Describe a message's layout."""
     return ", ".join(_part(part) for part in cls.PARTS)
 
 

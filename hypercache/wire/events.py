@@ -1,4 +1,4 @@
-"""What a decoder reports beside sound version 0x01 messages, which it reports as themselves."""
+"""Decoder events. Valid version 0x01 messages are reported as themselves."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypercache.wire.schema import Message
 
 
 class Extended(msgspec.Struct, frozen=True, gc=False):
-    """A sound version 0x02 frame; ``size`` is that of its payload, inflated, in bytes."""
+    """A valid version 0x02 frame. ``size`` is its decompressed payload size in bytes."""
 
     message: Message
     extension: Extension
@@ -17,16 +17,16 @@ class Extended(msgspec.Struct, frozen=True, gc=False):
 
 
 class PartArrived(msgspec.Struct, frozen=True):
-    """A sound version 0x02 frame that carries a part of a message, by MORE tag 6."""
+    """A valid version 0x02 frame that carries a fragment of a message (MORE tag 6)."""
 
     type: int
     extension: Extension
     body: bytes
-    size: int  # of the frame's payload, in bytes
+    size: int  # payload size in bytes
 
 
 class UnknownType(msgspec.Struct, frozen=True):
-    """A sound frame of a type that nobody declared."""
+    """A valid frame of an undeclared type."""
 
     type: int
     payload: bytes
@@ -36,32 +36,32 @@ class UnknownType(msgspec.Struct, frozen=True):
 
 
 class Malformed(msgspec.Struct, frozen=True):
-    """A frame with the right checksum whose payload does not fit its layout."""
+    """A frame with a valid checksum whose payload does not match its layout."""
 
     type: int
     reason: str
     closes: bool = True  # whether the link must close
-    exchange: int | None = None  # the request's number, None where it has none
-    stream: int = 0  # the stream that it came on; 0 for none
-    size: int = 0  # of its payload, in bytes
+    exchange: int | None = None  # the request's number, if it has one
+    stream: int = 0  # the stream on which it arrived; 0 for none
+    size: int = 0  # payload size in bytes
 
 
 class BadVersion(msgspec.Struct, frozen=True):
-    """A frame with the right checksum in a version that is not spoken here."""
+    """A frame with a valid checksum but an unsupported version."""
 
     version: int
     type: int
 
 
 class BadChecksum(msgspec.Struct, frozen=True):
-    """A frame whose payload has another checksum than its header says."""
+    """A frame whose payload does not match the checksum in its header."""
 
     type: int
     computed: int
 
 
 class TooLarge(msgspec.Struct, frozen=True):
-    """A header that announces more than its type may have."""
+    """A header whose length exceeds the limit for its type."""
 
     type: int
     length: int
@@ -69,7 +69,7 @@ class TooLarge(msgspec.Struct, frozen=True):
 
 
 class Garbage(msgspec.Struct, frozen=True):
-    """A run of bytes that belonged to no frame, reported where it ended."""
+    """A run of bytes outside any frame, reported when it ends."""
 
     count: int
 
@@ -81,6 +81,6 @@ class Broken(msgspec.Struct, frozen=True):
 
 
 Frame = tuple[int, bytes]
-"""Type and payload of a sound frame that is not decoded yet: layers come first."""
+"""Type and payload of a valid frame that must pass through the layers before it is decoded."""
 
 Event = Frame | Message | Extended | PartArrived | UnknownType | Malformed | BadVersion | BadChecksum | TooLarge | Garbage | Broken

@@ -1,4 +1,4 @@
-"""Version 0x02 frames: an extension, a body that means what it means in 0x01, perhaps a signature (wire-protocol.md, section 3)."""
+"""Version 0x02 frames: an extension header, a version 0x01 body and an optional signature (wire-protocol.md, section 3)."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ _TRACE: Final = struct.Struct(">16s16sQB")
 _COMPRESSED: Final = struct.Struct(">BI")
 _CORRELATED: Final = struct.Struct(">BI")
 REPLY_HEAD_BYTES: Final = _CORRELATED.size
-"""How long the extension of an answer is at most."""
+"""Maximum size of a response's extension."""
 _CORRELATED_STAMPED: Final = struct.Struct(">BIQQ")
 _STREAMED_STAMPED: Final = struct.Struct(">BIHQQ")
 
 
 class TraceLoopError(MalformedMessageError):
-    """A trace of 17 hops, or one that passed a node twice: refused, but the link stays.
+    """A trace that exceeds 16 hops or passes a node twice. The request is rejected, but the link stays open.
 
-    ``exchange`` is the number of the request that carried it, None where it had none.
+    ``exchange`` is the number of the request that carried it, if any.
     """
 
     def __init__(self, text: str, exchange: int | None = None, stream: int = 0) -> None:
@@ -58,16 +58,16 @@ class TraceLoopError(MalformedMessageError):
 
 
 class Trace(msgspec.Struct, frozen=True):
-    """Where a request came from."""
+    """The trace context of a request."""
 
     request_id: bytes  # 16 bytes
     parent_id: bytes  # 16 bytes
     timestamp: int  # Unix nanoseconds
-    path: tuple[int, ...] = ()  # the ids of the nodes it passed, at most 16, none twice
+    path: tuple[int, ...] = ()  # ids of the nodes passed; at most 16, all distinct
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One part of something that exceeds a frame."""
+    """Position of one fragment in a message that exceeds a frame."""
 
     transfer: int
     offset: int
@@ -75,35 +75,35 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class More(msgspec.Struct, frozen=True):
-    """The rarer fields, each with its tag."""
+    """The less common, tagged fields."""
 
     version_vector: dict[int, int] | None = None  # node id to counter
     retry_after: int | None = None  # milliseconds
     view: int | None = None  # the ring version of a slot's view
-    follows: int = 0  # the stamp that this change follows; 0 where it says none
-    part: Part | None = None  # which part of something larger
+    follows: int = 0  # the stamp that this change follows; 0 for none
+    part: Part | None = None  # set in fragments
 
 
 class Extension(msgspec.Struct, frozen=True, gc=False):
-    """What a version 0x02 frame carries beside its message."""
+    """The metadata that a version 0x02 frame carries in addition to its message."""
 
-    exchange: int | None = None  # chosen by the requester, echoed by the answer; None where the frame is not correlated
-    reply: bool = False  # this frame answers the exchange
+    exchange: int | None = None  # chosen by the requester and echoed in the response; None if uncorrelated
+    reply: bool = False  # whether this frame is the response
     stream: int = 0  # 0 for the default stream
     stamp: int = 0  # ``hlc << 64 | origin``; 0 for none
-    trace: Trace | None = None  # where the request came from
-    codec: Codec | None = None  # how the body is compressed on the wire; None for not at all
+    trace: Trace | None = None  # trace context
+    codec: Codec | None = None  # compression of the body on the wire, if any
     signed: bool = False
     more: More | None = None
 
 
 PLAIN: Final = Extension()
 PLAIN_HEAD: Final = b"\0"
-"""The extension of a frame that carries nothing beside its message."""
+"""The encoded empty extension."""
 
 
 def encode_extended(message: Message, extension: Extension = PLAIN) -> bytes:
-    """Return an unsigned version 0x02 frame; `signing.sign` makes a signed one of it.
+    """Return an unsigned version 0x02 frame. See `signing.sign` for signed ones.
 
     The extension's codec is used only if the body is longer than 1024 bytes and shrinks. Raises MessageTooLargeError if a field
     does not fit.
@@ -113,7 +113,7 @@ def encode_extended(message: Message, extension: Extension = PLAIN) -> bytes:
 
 
 def exchange_of(payload: bytes) -> int | None:
-    """Return the number of the request in a version 0x02 payload; None where it has none, or is an answer."""
+    """Return the request number of a version 0x02 payload, or None if it has none or is a response."""
     if len(payload) < _CORRELATED.size or payload[0] & (CORRELATED | REPLY) != CORRELATED:
         return None
     number: int = _CORRELATED.unpack_from(payload)[1]
@@ -121,7 +121,7 @@ def exchange_of(payload: bytes) -> int | None:
 
 
 def reply_exchange_of(payload: bytes) -> int | None:
-    """Return the number of the request that a version 0x02 payload answers; None where it answers none."""
+    """Return the request number that a version 0x02 payload responds to, or None if it is not a response."""
     if len(payload) < _CORRELATED.size or payload[0] & (CORRELATED | REPLY) != CORRELATED | REPLY:
         return None
     number: int = _CORRELATED.unpack_from(payload)[1]
@@ -129,33 +129,33 @@ def reply_exchange_of(payload: bytes) -> int | None:
 
 
 def stream_of(payload: bytes) -> int:
-    """Return the stream of a version 0x02 payload; 0 where it has none."""
+    """Return the stream of a version 0x02 payload; 0 for none."""
     if not payload or not payload[0] & STREAM:
         return 0
-    at = _CORRELATED.size if payload[0] & CORRELATED else 1
-    stream: int = _U16.unpack_from(payload, at)[0] if len(payload) >= at + _U16.size else 0
+    pos = _CORRELATED.size if payload[0] & CORRELATED else 1
+    stream: int = _U16.unpack_from(payload, pos)[0] if len(payload) >= pos + _U16.size else 0
     return stream
 
 
 def request_head(exchange: int) -> bytes:
-    """Return the extension of a request that carries its number alone."""
+    """Return the extension of a request that has only a number."""
     return _CORRELATED.pack(CORRELATED, exchange)
 
 
 def reply_head(exchange: int) -> bytes:
-    """Return the extension of the answer to a request."""
+    """Return the extension of the response to a request."""
     return _CORRELATED.pack(CORRELATED | REPLY, exchange)
 
 
 def stamped_head(exchange: int, stamp: int, stream: int = 0) -> bytes:
-    """Return the extension of a request that carries its number and a stamp, and may travel on a stream."""
+    """Return the extension of a request with a number, a stamp and optionally a stream."""
     if stream:
         return _STREAMED_STAMPED.pack(CORRELATED | STREAM | STAMPED, exchange, stream, stamp >> 64, stamp & (1 << 64) - 1)
     return _CORRELATED_STAMPED.pack(CORRELATED | STAMPED, exchange, stamp >> 64, stamp & (1 << 64) - 1)
 
 
 def encode_extension(extension: Extension, body: bytes) -> bytes:
-    """Return a payload: extension and body, the body compressed where the extension says so and it pays."""
+    """Return a payload of extension and body. The body is compressed if the extension has a codec and it shrinks."""
     flags = 0
     fields: list[bytes] = []
     if extension.exchange is not None:
@@ -207,7 +207,7 @@ def _encode_more(more: More) -> bytes:
 
 
 class _Reader:
-    """Takes fields off the front of a payload."""
+    """Sequential reader of a payload's fields."""
 
     def __init__(self, data: bytes, at: int) -> None:
         self.data = data
@@ -227,12 +227,12 @@ class _Reader:
 
 
 def decode_extended(payload: bytes, max_frame: int, *, bare: bool = False) -> tuple[Extension, bytes]:
-    """Return the extension and the inflated body of a version 0x02 payload. A signature is cut off, not verified.
+    """Return the extension and the decompressed body of a version 0x02 payload. A signature is removed but not verified.
 
-    A body may inflate to ``max_frame`` bytes. A ``bare`` payload must be neither compressed nor signed. Raises TraceLoopError for a
-    trace that is too long or has a loop, and MalformedMessageError for any other fault.
+    The body may decompress to at most ``max_frame`` bytes. A ``bare`` payload must be neither compressed nor signed. Raises
+    TraceLoopError for a trace that is too long or has a loop, and MalformedMessageError for any other error.
     """
-    # The combinations that nearly every frame has, without a detour.
+    # Fast paths for the flag combinations of almost all frames.
     flags = payload[0] if payload else 0
     if flags == CORRELATED | STAMPED and len(payload) >= _CORRELATED_STAMPED.size:
         _, number, hlc, origin = _CORRELATED_STAMPED.unpack_from(payload)
@@ -241,10 +241,10 @@ def decode_extended(payload: bytes, max_frame: int, *, bare: bool = False) -> tu
         return Extension(_CORRELATED.unpack_from(payload)[1], flags != CORRELATED), payload[_CORRELATED.size :]
     if bare and flags & (COMPRESSED | SIGNED):
         raise MalformedMessageError("it is compressed or signed, and that was not agreed on")
-    extension, at, raw_length = read_extension(payload)
+    extension, pos, raw_length = read_extension(payload)
     if raw_length > max_frame:
         raise MalformedMessageError(f"a body that inflates to {raw_length} bytes exceeds the limit of {max_frame}")
-    body = payload[at:]
+    body = payload[pos:]
     if extension.signed:
         if len(body) < SIGNATURE_BYTES:
             raise MalformedMessageError("the signature is cut off")
@@ -259,7 +259,7 @@ def decode_extended(payload: bytes, max_frame: int, *, bare: bool = False) -> tu
 
 
 def read_extension(payload: bytes) -> tuple[Extension, int, int]:
-    """Return the extension, the body's place, and its inflated length or 0. Raises MalformedMessageError if they are invalid."""
+    """Return the extension, the body's offset, and its decompressed length or 0. Raises MalformedMessageError if invalid."""
     reader = _Reader(payload, 0)
     flags = reader.take(1)[0]
     exchange = _U32.unpack(reader.take(4))[0] if flags & CORRELATED else None

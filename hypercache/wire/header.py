@@ -1,4 +1,4 @@
-"""The 14 bytes before every payload, in every version (wire-protocol.md, section 1)."""
+"""The 14-byte frame header, common to all versions (wire-protocol.md, section 1)."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ HEADER: Final = struct.Struct(">IBBII")
 assert HEADER.size == HEADER_BYTES
 
 LONG_TYPES: Final = frozenset((0x12, 0x14, 0x19, *range(0x20, 0x25), *range(0x50, 0x55), *range(0x6B, 0x6E), *range(0x80, 0xF0)))
-"""Types that may be as long as a frame, and longer than one: in parts."""
+"""Message types that may fill a frame, or exceed one as fragments."""
 
 
 def frame(version: int, message_type: int, payload: bytes) -> bytes:
-    """Return a whole frame."""
+    """Return a complete frame."""
     return HEADER.pack(MAGIC_NUMBER, version, message_type, len(payload), crc32(payload)) + payload
 
 
 def length_limits(max_frame: int = MAX_FRAME_BYTES) -> tuple[int, ...]:
-    """Return the longest payload of each type byte, in bytes, for an authenticated peer (wire-protocol.md, section 2)."""
+    """Return the payload limit in bytes of each message type, for an authenticated peer (wire-protocol.md, section 2)."""
     small = min(SMALL_FRAME_BYTES, max_frame)
     return tuple(max_frame if message_type in LONG_TYPES else small for message_type in range(256))

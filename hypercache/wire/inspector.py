@@ -1,7 +1,7 @@
-"""A stream of frames as rows, and as text (wire-protocol.md, section 6).
+"""Offline frame inspector: turns a byte stream into rows, and rows into text or JSON (wire-protocol.md, section 6).
 
-Unlike the live decoder this one looks at input that will not go on: what is unfinished at its end is searched once more for frames
-within. It holds one frame at the most.
+Unlike the live decoder, it works on finite input, so an incomplete frame at the end is searched for frames inside it. It buffers at
+most one frame.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ _DUMP_WIDTH: Final = 16
 
 
 class Inspection:
-    """The rows of one input."""
+    """The inspection of one input."""
 
     def __init__(self, chunks: Iterable[bytes], schema: Schema = SCHEMA, *, max_frame: int = MAX_FRAME_BYTES) -> None:
         self._chunks = iter(chunks)
         self._schema = schema
-        self._max_frame = max_frame  # the longest payload, in bytes; a header that says more is a bad one
+        self._max_frame = max_frame  # maximum payload in bytes; a header with a larger length is invalid
         self._data = b""
         self._base = 0
         self._ended = False
         self._failed_bytes = 0
-        self.sound = True  # whether every byte so far belonged to a sound frame
+        self.sound = True  # whether every byte so far belonged to a valid frame
 
     def rows(self) -> Iterator[Row]:
-        """Yield a row a frame, a bad header, a run of garbage and an unfinished end, ordered by offset."""
+        """Yield one row per frame, bad header, run of garbage or truncated end, ordered by offset."""
         covered = 0
         for start, stop, row in self._items():
             if start > covered:
@@ -56,74 +56,74 @@ class Inspection:
             yield {"offset": covered, "garbage": end - covered}
 
     def held(self) -> bytes:
-        """Return the part of the input that is in memory."""
+        """Return the buffered part of the input."""
         return self._data
 
     def payload_at(self, row: Row) -> bytes:
-        """Return the payload of the sound row that was yielded last, for a dump."""
+        """Return the payload of the valid row yielded last, for a hex dump."""
         start = row["offset"] - self._base + HEADER_BYTES
         return self._data[start : start + row["length"]]
 
     def _items(self) -> Iterator[tuple[int, int, Row]]:
-        """Yield (start, end, row) of frames, bad headers and the unfinished end."""
-        at = 0
+        """Yield (start, end, row) for frames, bad headers and the truncated end."""
+        pos = 0
         unfinished = -1
         doubtful: list[tuple[int, int, Row]] = []
         while True:
-            at = self._next_magic(at)
-            if at < 0:
+            pos = self._next_magic(pos)
+            if pos < 0:
                 break
-            whole = self._reach(at, HEADER_BYTES)
-            if whole:
-                _, version, message_type, length, checksum = HEADER.unpack_from(self._data, at - self._base)
+            complete = self._reach(pos, HEADER_BYTES)
+            if complete:
+                _, version, message_type, length, checksum = HEADER.unpack_from(self._data, pos - self._base)
                 if length <= self._max_frame:
-                    whole = self._reach(at, HEADER_BYTES + length)
-            if not whole:
-                # The input ends within this candidate; perhaps it was none, and frames are inside.
-                unfinished = at if unfinished < 0 else unfinished
-                at += len(MAGIC)
+                    complete = self._reach(pos, HEADER_BYTES + length)
+            if not complete:
+                # The input ends inside this candidate. It may be a false match with real frames inside it.
+                unfinished = pos if unfinished < 0 else unfinished
+                pos += len(MAGIC)
                 continue
-            row: Row = {"offset": at, "version": version, "type": message_type, "name": self._name(message_type)}
+            row: Row = {"offset": pos, "version": version, "type": message_type, "name": self._name(message_type)}
             row |= {"length": length, "checksum": checksum}
-            stop = self._judge(at, row)
+            stop = self._validate(pos, row)
             if not stop:
-                at += len(MAGIC)
+                pos += len(MAGIC)
             elif row["valid"]:
                 yield from doubtful
                 doubtful, unfinished = [], -1
-                yield at, stop, row
-                at = stop
+                yield pos, stop, row
+                pos = stop
             else:
-                item = (at, stop, row)
+                item = (pos, stop, row)
                 if unfinished < 0:
                     yield item
                 else:
                     doubtful.append(item)
-                at += len(MAGIC)
+                pos += len(MAGIC)
         if unfinished < 0:
             unfinished = self._partial_magic()
         if unfinished >= 0:
             end = self._base + len(self._data)
             yield unfinished, end, {"offset": unfinished, "truncated": True, "available": end - unfinished}
 
-    def _judge(self, at: int, row: Row) -> int:
-        """Complete the row of a candidate; return where it ends, 0 where it is mere garbage."""
+    def _validate(self, pos: int, row: Row) -> int:
+        """Validate a candidate and complete its row. Return its end offset, or 0 if it is just garbage."""
         length: int = row["length"]
         if length > self._max_frame:
             row |= {"valid": False, "fields": None, "error": f"the length exceeds the limit of {self._max_frame} bytes"}
-            return at + HEADER_BYTES
-        if self._failed_bytes + length > 4 * self._max_frame + 16 * at:
+            return pos + HEADER_BYTES
+        if self._failed_bytes + length > 4 * self._max_frame + 16 * pos:
             return 0
-        start = at - self._base + HEADER_BYTES
+        start = pos - self._base + HEADER_BYTES
         payload = self._data[start : start + length]
         computed = crc32(payload)
         if computed != row["checksum"]:
             self._failed_bytes += length
             row |= {"valid": False, "fields": None, "expected": computed}
-            return at + HEADER_BYTES
+            return pos + HEADER_BYTES
         row["valid"] = True
         self._describe(row, payload)
-        return at + HEADER_BYTES + length
+        return pos + HEADER_BYTES + length
 
     def _describe(self, row: Row, payload: bytes) -> None:
         cls = self._schema.by_type(row["type"])
@@ -145,26 +145,26 @@ class Inspection:
         cls = self._schema.by_type(message_type)
         return None if cls is None else cls.__name__
 
-    def _next_magic(self, at: int) -> int:
-        """Return the place of the next magic from ``at`` on, -1 where there is none; what lies before it is let go."""
+    def _next_magic(self, pos: int) -> int:
+        """Return the offset of the next magic number from ``pos`` on, or -1. Earlier input is discarded."""
         while True:
-            found = self._data.find(MAGIC, at - self._base)
+            found = self._data.find(MAGIC, pos - self._base)
             if found >= 0:
                 return self._base + found
-            at = max(at, self._base + len(self._data) - len(MAGIC) + 1)
-            if not self._more(at):
+            pos = max(pos, self._base + len(self._data) - len(MAGIC) + 1)
+            if not self._more(pos):
                 return -1
 
-    def _reach(self, at: int, size: int) -> bool:
-        """Read until the input holds ``size`` bytes from ``at`` on, letting go of those before; False where it ends sooner."""
-        end = at + size
+    def _reach(self, pos: int, size: int) -> bool:
+        """Buffer ``size`` bytes from ``pos`` on, discarding earlier input. Return False if the input ends first."""
+        end = pos + size
         have = self._base + len(self._data)
         if have >= end:
             return True
         if self._ended:
             return False
-        pieces = [self._data[at - self._base :]]
-        self._base = at
+        pieces = [self._data[pos - self._base :]]
+        self._base = pos
         while have < end and not self._ended:
             piece = next(self._chunks, None)
             if piece is None:
@@ -176,7 +176,7 @@ class Inspection:
         return have >= end
 
     def _more(self, keep_from: int) -> bool:
-        """Read one piece and let go of what lies before ``keep_from``; False at the end of the input."""
+        """Read one chunk and discard the input before ``keep_from``. Return False at the end of the input."""
         piece = None if self._ended else next(self._chunks, None)
         if piece is None:
             self._ended = True
@@ -199,7 +199,7 @@ def as_json(row: Row) -> str:
 
 
 def as_text(row: Row, payload: bytes) -> str:
-    """Return a row as text. The payload is that of a sound frame, else empty."""
+    """Return a row as text. ``payload`` is empty unless the frame is valid."""
     if "garbage" in row:
         return f"Offset {row['offset']}: {row['garbage']} bytes of garbage\n"
     if "truncated" in row:
@@ -227,8 +227,8 @@ def as_text(row: Row, payload: bytes) -> str:
 
 def hex_dump(data: bytes) -> Iterator[str]:
     """Yield lines of 16 bytes: offset, hex, printable characters."""
-    for at in range(0, len(data), _DUMP_WIDTH):
-        row = data[at : at + _DUMP_WIDTH]
+    for pos in range(0, len(data), _DUMP_WIDTH):
+        row = data[pos : pos + _DUMP_WIDTH]
         halves = "  ".join(row[half : half + 8].hex(" ") for half in (0, 8))
-        shown = "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in row)
-        yield f"{at:08x}  {halves:<49} |{shown}|"
+        printable = "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in row)
+        yield f"{pos:08x}  {halves:<49} |{printable}|"

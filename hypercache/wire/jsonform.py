@@ -1,4 +1,4 @@
-"""Messages as the inspector's JSON, and back (wire-protocol.md, section 6)."""
+"""Conversion between messages and the inspector's JSON (wire-protocol.md, section 6)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from hypercache.wire.schema import Message
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """Return a message's fields: raw bytes as hex, texts, numbers, booleans, lists of entries; a trailing flag where it is set."""
-    fields = {name: _shown(getattr(message, name)) for name in message.__struct_fields__}
+    """Return a message's fields as JSON data, with bytes in hex. A trailing flag is included only if set."""
+    fields = {name: _to_json(getattr(message, name)) for name in message.__struct_fields__}
     if message.PARTS and isinstance(message.PARTS[-1], kinds.TrailingFlag) and not fields[message.PARTS[-1].name]:
         del fields[message.PARTS[-1].name]
     return fields
 
 
-def _shown(value: object) -> Any:
+def _to_json(value: object) -> Any:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
@@ -68,7 +68,7 @@ def _read(owner: str, part: kinds.Part, value: Any) -> Any:
 
 
 def hex_bytes(where: str, value: Any) -> bytes:
-    """Return the bytes of a hex string. Raises MalformedMessageError where it is none."""
+    """Decode a hex string. Raises MalformedMessageError if it is invalid."""
     try:
         return bytes.fromhex(value)
     except (TypeError, ValueError):
@@ -76,31 +76,31 @@ def hex_bytes(where: str, value: Any) -> bytes:
 
 
 def extension_fields(extension: Extension) -> dict[str, Any]:
-    """Return what an extension holds, absent fields left out."""
-    shown: dict[str, Any] = {}
+    """Return an extension's fields as JSON data, omitting absent ones."""
+    data: dict[str, Any] = {}
     if extension.exchange is not None:
-        shown["exchange"] = extension.exchange
+        data["exchange"] = extension.exchange
     if extension.reply:
-        shown["reply"] = True
+        data["reply"] = True
     if extension.stream:
-        shown["stream"] = extension.stream
+        data["stream"] = extension.stream
     if extension.stamp:
-        shown["stamp"] = _stamp_fields(extension.stamp)
+        data["stamp"] = _stamp_fields(extension.stamp)
     if extension.trace is not None:
         trace = extension.trace
-        shown["trace"] = {
+        data["trace"] = {
             "request_id": trace.request_id.hex(),
             "parent_id": trace.parent_id.hex(),
             "timestamp": trace.timestamp,
             "path": list(trace.path),
         }
     if extension.codec is not None:
-        shown["codec"] = extension.codec.name.lower()
+        data["codec"] = extension.codec.name.lower()
     if extension.signed:
-        shown["signed"] = True
+        data["signed"] = True
     if extension.more is not None:
-        shown["more"] = _more_fields(extension.more)
-    return shown
+        data["more"] = _more_fields(extension.more)
+    return data
 
 
 def _stamp_fields(stamp: int) -> dict[str, int]:
@@ -108,31 +108,31 @@ def _stamp_fields(stamp: int) -> dict[str, int]:
 
 
 def _more_fields(more: More) -> dict[str, Any]:
-    shown: dict[str, Any] = {}
+    data: dict[str, Any] = {}
     if more.version_vector is not None:
-        shown["version_vector"] = {str(node): counter for node, counter in more.version_vector.items()}
+        data["version_vector"] = {str(node): counter for node, counter in more.version_vector.items()}
     if more.retry_after is not None:
-        shown["retry_after"] = more.retry_after
+        data["retry_after"] = more.retry_after
     if more.view is not None:
-        shown["view"] = more.view
+        data["view"] = more.view
     if more.follows:
-        shown["follows"] = _stamp_fields(more.follows)
+        data["follows"] = _stamp_fields(more.follows)
     if more.part is not None:
-        shown["part"] = {"transfer": more.part.transfer, "offset": more.part.offset, "total": more.part.total}
-    return shown
+        data["part"] = {"transfer": more.part.transfer, "offset": more.part.offset, "total": more.part.total}
+    return data
 
 
-def extension_of(shown: dict[str, Any]) -> Extension:
+def extension_of(data: dict[str, Any]) -> Extension:
     """Return the extension that JSON describes, unsigned. Raises MalformedMessageError for an unknown or ill-typed field."""
     try:
-        trace = shown.get("trace")
-        more = shown.get("more")
-        codec = shown.get("codec")
+        trace = data.get("trace")
+        more = data.get("more")
+        codec = data.get("codec")
         return Extension(
-            exchange=shown.get("exchange"),
-            reply=shown.get("reply", False),
-            stream=shown.get("stream", 0),
-            stamp=_stamp_of(shown.get("stamp")),
+            exchange=data.get("exchange"),
+            reply=data.get("reply", False),
+            stream=data.get("stream", 0),
+            stamp=_stamp_of(data.get("stamp")),
             trace=trace
             and Trace(
                 hex_bytes("request_id", trace["request_id"]),
@@ -147,17 +147,17 @@ def extension_of(shown: dict[str, Any]) -> Extension:
         raise MalformedMessageError(f"the extension is not understood: {error}") from None
 
 
-def _stamp_of(shown: dict[str, int] | None) -> int:
-    return shown["hlc"] << 64 | shown["origin"] if shown else 0
+def _stamp_of(data: dict[str, int] | None) -> int:
+    return data["hlc"] << 64 | data["origin"] if data else 0
 
 
-def _more_of(shown: dict[str, Any]) -> More:
-    vector = shown.get("version_vector")
-    part = shown.get("part")
+def _more_of(data: dict[str, Any]) -> More:
+    vector = data.get("version_vector")
+    part = data.get("part")
     return More(
         version_vector=None if vector is None else {int(node): counter for node, counter in vector.items()},
-        retry_after=shown.get("retry_after"),
-        view=shown.get("view"),
-        follows=_stamp_of(shown.get("follows")),
+        retry_after=data.get("retry_after"),
+        view=data.get("view"),
+        follows=_stamp_of(data.get("follows")),
         part=part and Part(part["transfer"], part["offset"], part["total"]),
     )

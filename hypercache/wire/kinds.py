@@ -1,7 +1,7 @@
-"""The kinds of field that a payload is made of (wire-protocol.md, section 1).
+"""The field kinds from which payloads are declared (wire-protocol.md, section 1).
 
-A declaration lists its parts in the order of the wire. A part with a length of its own (`ShortText`) stands alone; bytes whose
-length was announced earlier (`Blob`, `Text`) follow their `Length` part by name.
+A declaration lists its parts in wire order. `ShortText` carries its own length; `Blob` and `Text` refer by name to an earlier
+`Length` part.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     """One part of a payload.
 
     Attributes:
-        name: the field's name; empty where the part is no field (a length, a count, reserved bytes).
+        name: the field's name; empty for a length, a count or reserved bytes.
     """
 
     name: str = ""
@@ -28,7 +28,7 @@ class Number(Part, frozen=True):
 
 
 class Flag(Part, frozen=True):
-    """A boolean of one byte: sent as 0 or 1, read as non-zero is true."""
+    """A one-byte boolean: sent as 0 or 1; any non-zero value reads as true."""
 
 
 class Reserved(Part, frozen=True):
@@ -38,13 +38,13 @@ class Reserved(Part, frozen=True):
 
 
 class Fixed(Part, frozen=True):
-    """Raw bytes of a fixed number."""
+    """A fixed number of raw bytes."""
 
     size: int
 
 
 class Length(Part, frozen=True):
-    """The length, in bytes, of the field ``of`` that stands further on."""
+    """The length in bytes of the later field ``of``."""
 
     of: str
     size: int
@@ -67,7 +67,7 @@ class Rest(Part, frozen=True):
 
 
 class Count(Part, frozen=True):
-    """How many entries the list ``of`` further on has."""
+    """The number of entries in the later list ``of``."""
 
     of: str
     size: int
@@ -80,11 +80,11 @@ class Entries(Part, frozen=True):
 
 
 FIXED_KINDS: Final = (Number, Flag, Reserved, Fixed, Length, Count)
-"""The kinds whose size the declaration gives; they stand before all others."""
+"""The fixed-size kinds, which must precede all others."""
 
 
 class TrailingFlag(Part, frozen=True):
-    """A boolean of one byte behind the layout, in version 0x02 frames alone: false where it is missing."""
+    """A one-byte boolean after the layout, only in version 0x02 frames. False if missing."""
 
 
 STRUCT_CODES: Final = {1: "B", 2: "H", 4: "I", 8: "Q"}
@@ -121,7 +121,7 @@ def reserved(size: int) -> Reserved:
 
 
 def fixed(name: str, size: int) -> Fixed:
-    """Return raw bytes of a fixed number."""
+    """Return a fixed number of raw bytes."""
     return Fixed(name=name, size=size)
 
 
@@ -161,5 +161,5 @@ def entries(name: str, entry: type[Any]) -> Entries:
 
 
 def trailing_flag(name: str) -> TrailingFlag:
-    """Return a boolean behind the layout, which version 0x01 does not carry."""
+    """Return a boolean after the layout, which version 0x01 does not carry."""
     return TrailingFlag(name=name)

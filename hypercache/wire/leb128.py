@@ -23,13 +23,13 @@ def encode_leb128(number: int) -> bytes:
 def decode_leb128(data: bytes, at: int = 0) -> tuple[int, int]:
     """Return the integer at ``at`` and its end. Raises MalformedMessageError if it is cut off, too long or not in shortest form."""
     number = 0
-    for place in range(LEB128_MAX_BYTES):
-        if at + place >= len(data):
+    for index in range(LEB128_MAX_BYTES):
+        if at + index >= len(data):
             raise MalformedMessageError("a varint is cut off")
-        byte = data[at + place]
-        number |= (byte & 0x7F) << 7 * place
+        byte = data[at + index]
+        number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            if (place and not byte) or number > _UINT64_MAX:
+            if (index and not byte) or number > _UINT64_MAX:
                 raise MalformedMessageError("a varint is not canonical or exceeds 64 bits")
-            return number, at + place + 1
+            return number, at + index + 1
     raise MalformedMessageError("a varint is longer than ten bytes")

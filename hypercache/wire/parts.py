@@ -1,8 +1,7 @@
-"""Messages that exceed a frame: cut into parts, and put together again (MORE tag 6; docs/reference/wire-protocol.md).
+"""Fragmentation and reassembly of messages that exceed a frame (MORE tag 6; docs/reference/wire-protocol.md).
 
-Each part is a frame of the message's type whose body is a slice of the message's. The first carries the message's extension too.
-The parts of a message come in their order, one behind the other, on one stream; the next message there takes the place of one that
-was broken off.
+Each fragment is a frame of the message's type with a slice of its body. The first also carries the message's extension. A message's
+fragments are sent in order and without interleaving on one stream; a new message on that stream replaces an aborted one.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.wire.extension import Extension, More, Part, encode_extension, read_extension
 
 PART_HEAD_MAX_BYTES: Final = 512
-"""What a frame keeps free for the extension of the first part; one that is longer is a version vector of very many nodes."""
+"""Space reserved for the first fragment's extension. Only a version vector of very many nodes exceeds it."""
 
 
 class Pieces:
-    """A payload in pieces, for copying a long one may block for long. The first piece holds the whole extension."""
+    """A payload as several buffers, because copying a large one would block. The first holds the whole extension."""
 
     __slots__ = ("_size", "pieces")
 
@@ -34,26 +33,26 @@ class Pieces:
 
 
 Payload = bytes | Pieces
-"""A payload of version 0x02, extension and body."""
+"""A version 0x02 payload: extension and body."""
 
 
 def joined(payload: Payload) -> bytes:
-    """Return a payload as it is sent in one frame."""
+    """Return a payload as one buffer."""
     return b"".join(payload.pieces) if isinstance(payload, Pieces) else payload
 
 
 def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterator[bytes]:
-    """Yield the payloads of the frames that carry a longer one.
+    """Split a payload, and yield the payloads of its fragments.
 
-    The payload must be neither compressed nor signed. Its parts travel on ``stream`` instead of its own, with ``part_bytes`` of the
-    body in each.
+    The payload must be neither compressed nor signed. The fragments are sent on ``stream`` instead of its own stream, with
+    ``part_bytes`` of the body in each.
     """
     extension, start, _ = read_extension(payload.pieces[0])
     total = len(payload) - start
     own = extension.more or More()
     offset = 0
     pieces: list[bytes | memoryview] = [memoryview(payload.pieces[0])[start:], *payload.pieces[1:]]
-    # What is long begins a part of its own: where it arrives it is written once, to where it stays.
+    # Start the large last field in a new fragment, so that the receiver writes it only once, to its final buffer.
     apart = 0 < sum(map(len, pieces[:-1])) <= part_bytes
     runs = (pieces[:-1], pieces[-1:]) if apart else (pieces,)
     for slices in chain.from_iterable(_slices(run, part_bytes) for run in runs):
@@ -68,26 +67,26 @@ def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterato
 
 
 def _slices(pieces: Iterable[bytes | memoryview], size: int) -> Iterator[list[bytes | memoryview]]:
-    """Yield slices of pieces, ``size`` bytes together, and what is left at the end."""
+    """Regroup buffers into lists of slices of ``size`` bytes in total. The last list may be shorter."""
     found: list[bytes | memoryview] = []
-    room = size
+    remaining = size
     for piece in pieces:
         view = memoryview(piece)
         while view:
-            found.append(view[:room])
-            view = view[room:]
-            room -= len(found[-1])
-            if not room:
+            found.append(view[:remaining])
+            view = view[remaining:]
+            remaining -= len(found[-1])
+            if not remaining:
                 yield found
-                found, room = [], size
+                found, remaining = [], size
     if found:
         yield found
 
 
 class Assembly:
-    """A message that arrives in parts. Raises MalformedMessageError if the first part is not its beginning, or it is too long."""
+    """Reassembles one message. Raises MalformedMessageError if the first fragment is not at offset 0 or the total is too large."""
 
-    __slots__ = ("_first", "_held", "_rest", "extension", "message_type", "total", "transfer", "wanted")
+    __slots__ = ("_first", "_received", "_rest", "extension", "message_type", "total", "transfer", "wanted")
 
     def __init__(self, message_type: int, first: Extension) -> None:
         more = first.more
@@ -97,34 +96,34 @@ class Assembly:
             raise MalformedMessageError(f"a transfer of {more.part.total} bytes that begins at {more.part.offset}")
         rest = More(more.version_vector, more.retry_after, more.view, more.follows)
         self.message_type = message_type
-        # The message's own: without the part, and without the stream, which has counted the parts.
+        # The message's own extension, without the fragment tag and without the stream, whose credit the fragments used.
         self.extension = Extension(
             first.exchange, first.reply, 0, first.stamp, first.trace, None, False, None if rest == More() else rest
         )
         self.transfer = more.part.transfer
-        self.total = more.part.total  # how long the body is, in bytes
-        self.wanted = True  # whether what comes is kept; else it is only counted
+        self.total = more.part.total  # body size in bytes
+        self.wanted = True  # if False, fragments are only counted, not stored
         self._first = b""
         self._rest = BytesIO()
-        self._held = 0
+        self._received = 0
 
     def add(self, message_type: int, part: Part, body: bytes) -> list[bytes] | None:
-        """Take the next part.
+        """Add the next fragment. Raises MalformedMessageError if it is out of order.
 
-        When all parts are there, it returns the first part of the body, and all others as one; an empty list if the message is not
-        wanted. Before that it returns None. Raises MalformedMessageError if it is not the next part.
+        Returns None until the message is complete. Then returns the first fragment's body and the rest as one buffer, or an empty
+        list if the message is not wanted.
         """
-        if (message_type, part.transfer, part.offset, part.total) != (self.message_type, self.transfer, self._held, self.total):
-            raise MalformedMessageError(f"a part at {part.offset} of transfer {part.transfer}, where {self._held} is next")
-        self._held += len(body)
-        if not body or self._held > self.total:
+        if (message_type, part.transfer, part.offset, part.total) != (self.message_type, self.transfer, self._received, self.total):
+            raise MalformedMessageError(f"a part at {part.offset} of transfer {part.transfer}, where {self._received} is next")
+        self._received += len(body)
+        if not body or self._received > self.total:
             raise MalformedMessageError(f"a part of {len(body)} bytes at {part.offset} of {self.total}")
         if self.wanted and not part.offset:
             self._first = body
         elif self.wanted:
-            # What gigabytes would cost in the end is spent with each part: the buffer is handed over without a copy.
+            # Copying each fragment as it arrives avoids one long copy at the end: `getvalue` does not copy.
             self._rest.write(body)
-        if self._held < self.total:
+        if self._received < self.total:
             return None
         pieces = [self._first, self._rest.getvalue()] if self.wanted else []
         self._first, self._rest = b"", BytesIO()

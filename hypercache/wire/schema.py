@@ -1,4 +1,4 @@
-"""One declaration a message: encoder, decoder, inspector, documentation, JSON schema come from it (wire-protocol.md, section 5)."""
+"""Message declarations, the source of codecs, inspector, documentation and JSON schema (wire-protocol.md, section 5)."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ _KIND_NAMES: Final[dict[type[kinds.Part], str]] = {
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A message, or an entry of a list within one.
+    """Base class of messages and of list entries within them.
 
-    A class is declared when it is first used, or looked up in a schema; the methods here are then replaced by its own. A process
-    uses few of all messages, and to compile the others would be a tenth of a node's start.
+    A class's codec is generated on first use or on lookup in a schema, and then replaces the methods here. A process uses few
+    message types, and compiling all would add 10% to a node's startup time.
 
     Attributes:
         TYPE: the type byte; -1 for an entry.
-        PARTS: the declaration, in the order of the wire.
-        ANSWER: the type byte of its answer; -1 where it has none.
-        IDEMPOTENT: whether it may be sent again when no answer came: twice does no more than once.
-        LAYOUT: the declaration in compiled code, which decodes runs of frames of this type; None where there is none.
+        PARTS: the declaration, in wire order.
+        ANSWER: the type byte of its response; -1 for none.
+        IDEMPOTENT: whether it is safe to resend if no response arrives.
+        LAYOUT: the compiled core's layout, which decodes runs of frames of this type, or None.
     """
 
     TYPE: ClassVar[int] = -1
@@ -53,23 +53,23 @@ class Message(msgspec.Struct, frozen=True):
         """Return the payload.
 
         Raises:
-            MessageTooLargeError: a field does not fit its place.
+            MessageTooLargeError: a value does not fit its field.
         """
         declare(type(self))
         return self.encode_payload()
 
     def encode_frame(self) -> bytes:
-        """Return a whole version 0x01 frame.
+        """Return a complete version 0x01 frame.
 
         Raises:
-            MessageTooLargeError: a field does not fit its place.
+            MessageTooLargeError: a value does not fit its field.
         """
         declare(type(self))
         return self.encode_frame()
 
     @classmethod
     def decode_payload(cls, payload: bytes) -> Self:
-        """Return the message that a payload holds; bytes behind its layout are ignored.
+        """Decode a payload, ignoring trailing bytes.
 
         Raises:
             MalformedMessageError: the payload does not fit the layout.
@@ -78,17 +78,17 @@ class Message(msgspec.Struct, frozen=True):
         return cls.decode_payload(payload)
 
     def encode_body(self) -> bytes:
-        """Return the body of a version 0x02 frame: the payload, and what trails it there.
+        """Return the body of a version 0x02 frame: the payload and any trailing flag.
 
         Raises:
-            MessageTooLargeError: a field does not fit its place.
+            MessageTooLargeError: a value does not fit its field.
         """
         declare(type(self))
         return self.encode_body()
 
     @classmethod
     def decode_body(cls, body: bytes) -> Self:
-        """Return the message that the body of a version 0x02 frame holds.
+        """Decode the body of a version 0x02 frame.
 
         Raises:
             MalformedMessageError: the body does not fit the layout.
@@ -97,17 +97,17 @@ class Message(msgspec.Struct, frozen=True):
         return cls.decode_body(body)
 
     def encode_pieces(self) -> tuple[bytes, ...]:
-        """Return what the body of a version 0x02 frame consists of; nothing long is copied.
+        """Return the body of a version 0x02 frame as several buffers, without copying large fields.
 
         Raises:
-            MessageTooLargeError: a field does not fit its place.
+            MessageTooLargeError: a value does not fit its field.
         """
         declare(type(self))
         return self.encode_pieces()
 
     @classmethod
     def decode_pieces(cls, pieces: Sequence[bytes]) -> Self:
-        """Return the message that a body holds which came in pieces; what is long is copied once where it is the last field.
+        """Decode a body from several buffers. A large last field is copied at most once.
 
         Raises:
             MalformedMessageError: the body does not fit the layout.
@@ -127,9 +127,9 @@ class Message(msgspec.Struct, frozen=True):
 
 
 def _check(cls: type[Message]) -> None:
-    """Hold the fields of a class, and of the entries of its lists, against their declarations.
+    """Check the fields of a class and of its list entries against their declarations.
 
-    Raises SchemaError where they differ, or a declaration is inconsistent.
+    Raises SchemaError if they differ or a declaration is inconsistent.
     """
     parts = [part.name for part in cls.PARTS if part.name]
     fields = list(cls.__struct_fields__)
@@ -139,13 +139,13 @@ def _check(cls: type[Message]) -> None:
     needed = [part.name for part in cls.PARTS if isinstance(part, kinds.Blob | kinds.Text | kinds.Entries)]
     if sorted(announced) != sorted(needed):
         raise SchemaError(f"{cls.__name__}: lengths and counts are given for {announced}, needed for {needed}")
-    loose = False
-    for place, part in enumerate(cls.PARTS):
-        if loose and isinstance(part, kinds.FIXED_KINDS):
+    seen_variable = False
+    for index, part in enumerate(cls.PARTS):
+        if seen_variable and isinstance(part, kinds.FIXED_KINDS):
             raise SchemaError(f"{cls.__name__}: parts of a fixed size must stand before all that have none")
-        if isinstance(part, kinds.Rest) and place + 1 < len(cls.PARTS):
+        if isinstance(part, kinds.Rest) and index + 1 < len(cls.PARTS):
             raise SchemaError(f"{cls.__name__}: nothing can follow {part.name!r}, which takes the rest")
-        loose = loose or not isinstance(part, kinds.FIXED_KINDS)
+        seen_variable = seen_variable or not isinstance(part, kinds.FIXED_KINDS)
         if isinstance(part, kinds.Entries):
             _check(part.entry)
 
@@ -166,9 +166,9 @@ def declare(cls: type[Message]) -> None:
 
 
 class Schema:
-    """The messages that are understood: by type byte and by name.
+    """The supported messages, by type byte and by name.
 
-    They include those of the schema that it ``extends``. Raises SchemaError for a bad declaration, or if a type or name is taken.
+    Includes those of the schema that it ``extends``. Raises SchemaError for a bad declaration or a duplicate type or name.
     """
 
     def __init__(self, messages: Iterable[type[Message]], *, extends: Schema | None = None) -> None:
@@ -183,14 +183,14 @@ class Schema:
             _check(cls)
             self._by_type[cls.TYPE] = cls
             self._by_name[cls.__name__] = cls
-        # The types that answer another message.
+        # The types that are responses.
         self.answer_types = frozenset(cls.ANSWER for cls in self._by_type.values() if cls.ANSWER >= 0)
 
     def __iter__(self) -> Iterator[type[Message]]:
         return iter(sorted(self._by_type.values(), key=lambda cls: cls.TYPE))
 
     def by_type(self, message_type: int) -> type[Message] | None:
-        """Return the class of a type byte, declared, None where it is unknown."""
+        """Return the class for a type byte, with its codec generated, or None if it is unknown."""
         return self._declared.get(message_type) or self._declare(message_type)
 
     def _declare(self, message_type: int) -> type[Message] | None:
@@ -201,7 +201,7 @@ class Schema:
         return cls
 
     def by_name(self, name: str) -> type[Message] | None:
-        """Return the class of a name, None where it is unknown."""
+        """Return the class with a name, or None if it is unknown."""
         return self._by_name.get(name)
 
     def as_data(self) -> list[dict[str, Any]]:
@@ -209,21 +209,21 @@ class Schema:
         return [{"type": cls.TYPE, "name": cls.__name__, "parts": parts_as_data(cls)} for cls in self]
 
     def extended(self, messages: Iterable[type[Message]]) -> Schema:
-        """Return a schema with further messages; this one stays the same. Raises SchemaError for a bad or taken declaration."""
+        """Return a new schema with additional messages. Raises SchemaError for a bad or duplicate declaration."""
         return Schema(messages, extends=self)
 
     def document(self) -> dict[str, Any]:
-        """Return what a reader of the schema gets: its hash and every message, as data for JSON."""
+        """Return the schema document as JSON data: the hash and all messages."""
         return {"hash": f"{self.hash():016x}", "messages": self.as_data()}
 
     def hash(self) -> int:
-        """Return a number of 64 bits that two schemas share where they say the same."""
+        """Return a 64-bit hash that is equal for equal schemas."""
         return xxhash.xxh64_intdigest(json.dumps(self.as_data(), sort_keys=True, separators=(",", ":")).encode())
 
 
 def parts_as_data(cls: type[Message]) -> list[dict[str, Any]]:
     """Return a declaration's parts as data for JSON."""
-    shown = []
+    rows = []
     for part in cls.PARTS:
         row: dict[str, Any] = {"kind": _KIND_NAMES[type(part)]}
         if part.name:
@@ -236,5 +236,5 @@ def parts_as_data(cls: type[Message]) -> list[dict[str, Any]]:
             row |= {"of": part.of, "size": part.size}
         elif isinstance(part, kinds.Entries):
             row["entry"] = {"name": part.entry.__name__, "parts": parts_as_data(part.entry)}
-        shown.append(row)
-    return shown
+        rows.append(row)
+    return rows

@@ -1,8 +1,8 @@
 """Seals: one signature for all frames of a write (wire-protocol.md, section 3).
 
-A Seal frame stands before the frames that it covers, and these stay as they are: once it is verified, they are read like those of a
-link without signatures. The signature is AES-GMAC's (NIST SP 800-38D), which takes a fifth of the time of an HMAC-SHA256.
-`hypercache/core/peers/seals.pxi` has the same for sockets that compiled code serves.
+A Seal frame precedes the frames that it covers, which are unchanged: after verification they are read as on an unsigned link. The
+signature is AES-GMAC (NIST SP 800-38D), which is 5 times faster than HMAC-SHA256. `hypercache/core/peers/seals.pxi` implements the
+same for sockets served by the compiled core.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _PAYLOAD_BYTES: Final = 5 + SIGNATURE_BYTES
 SEAL_BYTES: Final = HEADER_BYTES + _PAYLOAD_BYTES
 _HEAD: Final = HEADER.pack(MAGIC_NUMBER, EXTENDED_VERSION, Seal.TYPE, _PAYLOAD_BYTES, 0)[:10]
-"""What every Seal frame begins with: its header without the checksum."""
+"""The constant prefix of a Seal frame: its header without the checksum."""
 
 _LABEL: Final = b"hypercache v2 seal"
 _nonce_of: Final = struct.Struct(">4xQ").pack
@@ -41,18 +41,18 @@ def _seal_frame(covered: int, signature: bytes) -> bytes:
 
 
 class _Seals:
-    """The seals of one direction of a link.
+    """Seal state for one direction of a link.
 
     Args:
-        key: of that direction.
-        nonces: of the sender's greeting and the receiver's. GMAC must never sign twice under one key and number, not even where a
+        key: the session key of that direction.
+        nonces: the nonces of the sender's and the receiver's Hello. GMAC must never reuse a key and sequence number, even if a
             plug-in gives every link the same keys.
-        max_frame: the longest payload that both sides accept, in bytes.
+        max_frame: the maximum payload that both sides accept, in bytes.
 
     Attributes:
-        sign, verify: AES-GCM's encryption and decryption: of nothing, with the frames as associated data.
-        most: how many bytes one seal may cover.
-        sequence: the number of the next one.
+        sign, verify: AES-GCM encryption and decryption, used on an empty message with the frames as associated data.
+        most: the maximum number of bytes that one seal may cover.
+        sequence: the number of the next seal.
     """
 
     def __init__(self, key: bytes, nonces: bytes, max_frame: int) -> None:
@@ -63,38 +63,38 @@ class _Seals:
 
 
 class Sealer(_Seals):
-    """Seals what one side writes."""
+    """Seals outgoing frames."""
 
     def seal(self, frames: bytes) -> bytes:
-        """Return whole frames behind their seal; behind several, where one may not cover so much."""
+        """Return complete frames preceded by their seal, or by several seals if they exceed what one may cover."""
         if len(frames) <= self.most:
             return self._next(frames) + frames
         return b"".join([part for some in self._divided(frames) for part in (self._next(some), some)])
 
     def _next(self, frames: bytes | memoryview) -> bytes:
-        """Return the Seal frame that is to stand before the next frames."""
+        """Return the next Seal frame, for these frames."""
         nonce = _nonce_of(self.sequence)
         self.sequence += 1
         return _seal_frame(len(frames), self.sign(nonce, b"", frames))
 
     def _divided(self, frames: bytes) -> Iterator[memoryview]:
-        begin = at = 0
-        while at < len(frames):
-            end = at + HEADER_BYTES + HEADER.unpack_from(frames, at)[3]
-            if end - begin > self.most and at > begin:
-                yield memoryview(frames)[begin:at]
-                begin = at
-            at = end
+        begin = pos = 0
+        while pos < len(frames):
+            end = pos + HEADER_BYTES + HEADER.unpack_from(frames, pos)[3]
+            if end - begin > self.most and pos > begin:
+                yield memoryview(frames)[begin:pos]
+                begin = pos
+            pos = end
         yield memoryview(frames)[begin:]
 
 
 class Unsealer(_Seals):
-    """Lets through what the other side has sealed, in the order in which it did.
+    """Verifies incoming seals in sequence, and releases the frames that they cover.
 
     Attributes:
-        held: what has come of the next seal and its frames.
-        awaited_bytes: how long both are; 0 while that is not known.
-        fault: why nothing is let through any more; None while all is well.
+        held: the buffered part of the next seal and its frames.
+        awaited_bytes: their total size; 0 while unknown.
+        fault: the verification error after which nothing more is released, or None.
     """
 
     def __init__(self, key: bytes, nonces: bytes, max_frame: int) -> None:
@@ -104,29 +104,29 @@ class Unsealer(_Seals):
         self.fault: SignatureError | None = None
 
     def open(self, data: bytes) -> bytes:
-        """Take what was read; return the frames that are verified by it, up to a `fault`."""
+        """Add input and return the newly verified frames, up to any `fault`."""
         if self.held:
             self.held += data
             if len(self.held) < self.awaited_bytes:
                 return b""
             data, self.held = bytes(self.held), bytearray()
         verified = []
-        at = self.awaited_bytes = 0
-        while len(data) - at >= SEAL_BYTES and self.fault is None:
-            size, signature = _unpack_seal(data, at)
-            begin = at + SEAL_BYTES
-            if data[at:begin] != _seal_frame(size, signature) or size > self.most:
+        pos = self.awaited_bytes = 0
+        while len(data) - pos >= SEAL_BYTES and self.fault is None:
+            size, signature = _unpack_seal(data, pos)
+            begin = pos + SEAL_BYTES
+            if data[pos:begin] != _seal_frame(size, signature) or size > self.most:
                 self.fault = SignatureError(f"seal {self.sequence} is missing, or damaged")
             elif begin + size > len(data):
                 self.awaited_bytes = SEAL_BYTES + size
                 break
             elif self._matches(signature, frames := data[begin : begin + size]):
                 verified.append(frames)
-                at = begin + size
+                pos = begin + size
             else:
                 self.fault = SignatureError(f"seal {self.sequence} does not match")
-        if at < len(data) and self.fault is None:
-            self.held += memoryview(data)[at:]
+        if pos < len(data) and self.fault is None:
+            self.held += memoryview(data)[pos:]
         return b"".join(verified)
 
     def _matches(self, signature: bytes, frames: bytes) -> bool:

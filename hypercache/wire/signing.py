@@ -70,7 +70,7 @@ def proof(keys: SessionKeys, role: int, tls_binding: bytes = b"") -> bytes:
 
 
 def verify_proof(keys: SessionKeys, role: int, given: bytes, tls_binding: bytes = b"") -> bool:
-    """Say, in constant time, whether a proof is that side's."""
+    """Verify one side's proof in constant time."""
     return hmac.compare_digest(proof(keys, role, tls_binding), given)
 
 

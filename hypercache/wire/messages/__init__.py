@@ -19,4 +19,4 @@ SCHEMA: Final = Schema(
     for each in vars(module).values()
     if isinstance(each, type) and issubclass(each, Message) and each.TYPE >= 0
 )
-"""All of them; entries of lists have no type."""
+"""The schema of all messages. List entries have no type and are not included."""

@@ -1,4 +1,4 @@
-"""Records and commands between nodes: replication, comparison, forwarded commands, filters, near caches."""
+"""Data messages between nodes: replication, anti-entropy, forwarded commands, filters, pub/sub and invalidation."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from hypercache.wire.schema import Message
 class ReplicateData(Message, frozen=True, gc=False):
     """A change of one record; operation 1 SET, 2 DELETE, 3 EXPIRE, 4 APPLY, 5 BATCH; ttl in nanoseconds, 0 for none.
 
-    Where there is a stamp, ttl counts from there, in two's complement: the deadline may lie before the stamp of a node whose clock
-    is behind others'.
+    If there is a stamp, ttl is relative to it and in two's complement: with clock skew, the deadline may be before the stamp.
     """
 
     TYPE, ANSWER = 0x20, 0x21
@@ -33,7 +32,7 @@ class ReplicateData(Message, frozen=True, gc=False):
 
 
 class ReplicateResponse(Message, frozen=True, gc=False):
-    """The answer to ReplicateData; status 0 success, 1 error, 2 retry later."""
+    """Response to ReplicateData; status 0 success, 1 error, 2 retry later."""
 
     TYPE = 0x21
     PARTS = (u8("status"), u8("error_code"), reserved(6))
@@ -42,7 +41,7 @@ class ReplicateResponse(Message, frozen=True, gc=False):
 
 
 class RecordsTaken(Message, frozen=True, gc=False):
-    """Answers several ReplicateData at once, by their exchanges' numbers, u32 each: all that they tell of was taken."""
+    """Acknowledges several ReplicateData at once, by their exchange numbers, u32 each."""
 
     TYPE = 0x25
     PARTS = (rest("numbers"),)
@@ -58,23 +57,22 @@ class SlotDigest(Message, frozen=True, gc=False):
 
 
 class DigestRequest(Message, frozen=True, gc=False):
-    """Asks which of these slots of a store the receiver holds otherwise than the sender; answered by DigestResponse.
+    """Asks which of these slots of a store differ between sender and receiver; answered by DigestResponse.
 
-    A stamp with it says that all holders were in sync up to it: the receiver may forget what was deleted until then in slots that
-    are the same in both.
+    An attached stamp means that all replicas were in sync up to it: in matching slots, the receiver may drop older tombstones.
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x22, 0x23, True
     PARTS = (flag("deletions"), length("store", 1), count("slots", 2), text("store"), entries("slots", SlotDigest))
-    deletions: bool  # slots in which the receiver remembers deletions count as different
+    deletions: bool  # count slots in which the receiver has tombstones as different
     store: str
-    slots: tuple[SlotDigest, ...]  # what the sender holds; none: the answer tells of which slots the receiver holds anything
+    slots: tuple[SlotDigest, ...]  # the sender's digests; if empty, the response lists the receiver's non-empty slots
 
 
 class JointDigest(Message, frozen=True, gc=False):
-    """Asks whether the receiver holds the same in all of these slots of a store; answered by DigestResponse, in one byte.
+    """Asks whether the combined digest of these slots of a store matches; answered by DigestResponse, in one byte.
 
-    A stamp with it means what it means with DigestRequest.
+    An attached stamp has the same meaning as in DigestRequest.
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x74, 0x23, True
@@ -89,13 +87,13 @@ class DigestResponse(Message, frozen=True, gc=False):
 
     TYPE = 0x23
     PARTS = (length("slots", 2), blob("slots"))
-    # A byte for each slot that was asked about, in that order: 1 where it differs, else 0. Where none was named, one for every
-    # slot: 1 where anything is held of it; it is empty where there is nothing at all.
+    # One byte per requested slot, in order: 1 if it differs, else 0. If the request had no slots, one byte for every slot: 1 if it
+    # is non-empty. Empty if the whole store is.
     slots: bytes
 
 
 class KnownRecord(Message, frozen=True, gc=False):
-    """A record or a tombstone that a node holds: xxh64 of the key (seed 0), and its stamp."""
+    """A record or tombstone that a node has: xxh64 of the key (seed 0), and its stamp."""
 
     PARTS = (u64("key_hash"), u64("hlc"), u64("origin"))
     key_hash: int
@@ -104,17 +102,17 @@ class KnownRecord(Message, frozen=True, gc=False):
 
 
 class PulledSlot(Message, frozen=True, gc=False):
-    """A slot that is asked for."""
+    """A requested slot."""
 
     PARTS = (u16("slot"),)
     slot: int
 
 
 class SlotPull(Message, frozen=True, gc=False):
-    """Says what the sender holds of slots, and asks for the rest; answered by SlotPullResponse when all of that is acknowledged.
+    """Lists the sender's records of slots and requests the rest; answered by SlotPullResponse once those are acknowledged.
 
-    What is owed to the sender comes as SlotRecords; what is too large for that as ReplicateData, on a stream where the link has one
-    to give.
+    The missing records are sent as SlotRecords. Those too large for that are sent as ReplicateData, on a stream if the link has one
+    available.
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x24, 0x64, True
@@ -128,7 +126,7 @@ class SlotPull(Message, frozen=True, gc=False):
     )
     store: str
     slots: tuple[PulledSlot, ...]
-    records: tuple[KnownRecord, ...]  # what the sender holds of them, in any order
+    records: tuple[KnownRecord, ...]  # the sender's records in these slots, in any order
 
 
 class WantedRecord(Message, frozen=True, gc=False):
@@ -139,32 +137,33 @@ class WantedRecord(Message, frozen=True, gc=False):
 
 
 class SlotPullResponse(Message, frozen=True, gc=False):
-    """The answer to SlotPull."""
+    """Response to SlotPull."""
 
     TYPE = 0x64
     PARTS = (u8("status"), u8("error_code"), u32("sent"), flag("everything"), count("wanted", 4), entries("wanted", WantedRecord))
-    status: int  # 0 where the asker has all it lacked, 2 where it should ask again later
+    status: int  # 0 if the requester now has all missing records, 2 to retry later
     error_code: int
-    sent: int  # how many records were sent to it
-    everything: bool  # the answerer lacks more than fits here: it wants all that the asker holds of the slots
-    wanted: tuple[WantedRecord, ...]  # what the answerer lacks
+    sent: int  # number of records sent
+    everything: bool  # the responder lacks too many records to list, and wants all records of these slots
+    wanted: tuple[WantedRecord, ...]  # the records that the responder lacks
 
 
 class Command(Message, frozen=True, gc=False):
-    """Commands for the node that holds their keys; answered by CommandReply, one reply for each."""
+    """Commands forwarded to the node that owns their keys; answered by CommandReply, one reply for each."""
 
     TYPE, ANSWER = 0x50, 0x51
     PARTS = (length("store", 1), u8("resp"), u8("flags"), text("store"), rest("commands"))
     resp: int  # the protocol version of the replies, 2 or 3
     flags: int  # see `hypercache.wire.codes.CommandFlag`
     store: str
-    commands: bytes  # RESP arrays of bulk strings, one behind the other
+    commands: bytes  # concatenated RESP arrays of bulk strings
 
 
 class CommandReply(Message, frozen=True, gc=False):
-    """The replies to the commands of a Command, in their order, in RESP.
+    """The RESP replies to a Command, in order.
 
-    They may be fewer than the commands, one at least: the others were not run, for these are long, and are to be sent again.
+    If the replies are large, there may be fewer than commands, but at least one. The remaining commands did not run and must be
+    sent again.
     """
 
     TYPE = 0x51
@@ -173,28 +172,28 @@ class CommandReply(Message, frozen=True, gc=False):
 
 
 class FilterUpdate(Message, frozen=True, gc=False):
-    """A store's cuckoo filter at the sender, or what changed of it; never answered."""
+    """A page or a delta of the sender's cuckoo filter for a store; never answered."""
 
     TYPE = 0x52
     PARTS = (length("store", 1), u64("sequence"), u8("kind"), text("store"), rest("data"))
-    sequence: int  # grows by one an update of a store over a link; behind a gap the receiver forgets the filter
-    kind: int  # 0 a page of the filter, 1 what changed since the update before, 2 the receiver's wish for the whole again
+    sequence: int  # incremented per update of a store on a link; after a gap the receiver drops the filter
+    kind: int  # 0 a page of the filter, 1 a delta since the previous update, 2 the receiver's request for a full copy
     store: str
-    data: bytes  # as `hypercache.store.filter_pages` writes it
+    data: bytes  # encoded by `hypercache.store.filter_pages`
 
 
 class Publish(Message, frozen=True, gc=False):
-    """A message to the receiver's clients that listen to a channel; never answered, never passed on (consistency.md, rule 15)."""
+    """A pub/sub message for the receiver's subscribers; never answered, never forwarded (consistency.md, rule 15)."""
 
     TYPE = 0x54
     PARTS = (u8("kind"), length("channel", 4), length("message", 4), blob("channel"), blob("message"))
-    kind: int  # 0 a channel, 2 a shard channel; 3: keys have changed; 4: a key for which clients of the receiver wait
-    channel: bytes  # its name; what the keys begin with; the key
-    message: bytes  # the message; the names of the keys, an array in RESP; as `resp.pubsub.channels.Channels.tell_node` has it
+    kind: int  # 0 channel, 2 shard channel, 3 key invalidation, 4 wake-up of clients blocked on a key
+    channel: bytes  # by kind: the channel name, the key prefix, or the key
+    message: bytes  # by kind: the message, a RESP array of keys, or data from `resp.pubsub.channels.Channels.tell_node`
 
 
 class Interest(Message, frozen=True, gc=False):
-    """How many clients listen to one name: of kind 0 a channel, 1 a pattern, 2 a shard channel; 3: changes of keys."""
+    """The number of subscribers to one name; kind 0 channel, 1 pattern, 2 shard channel, 3 key invalidations."""
 
     PARTS = (u8("kind"), u32("listeners"), length("name", 4), blob("name"))
     kind: int
@@ -203,7 +202,7 @@ class Interest(Message, frozen=True, gc=False):
 
 
 class Interests(Message, frozen=True):
-    """What the sender's clients listen to, as far as it has changed since it was told over this link; never answered."""
+    """Changes to the sender's subscriptions since its last update on this link; never answered."""
 
     TYPE = 0x73
     PARTS = (count("interests", 4), entries("interests", Interest))
@@ -211,14 +210,14 @@ class Interests(Message, frozen=True):
 
 
 class InvalidKey(Message, frozen=True, gc=False):
-    """A key that near caches must forget."""
+    """A key that near caches must drop."""
 
     PARTS = (length("key", 4), blob("key"))
     key: bytes
 
 
 class Invalidate(Message, frozen=True):
-    """Keys of one slot that have changed, for near caches and clients that track them; never answered (consistency.md, rule 18)."""
+    """Changed keys of one slot, for near caches and tracking clients; never answered (consistency.md, rule 18)."""
 
     TYPE = 0x53
     PARTS = (
@@ -230,26 +229,26 @@ class Invalidate(Message, frozen=True):
         text("store"),
         entries("keys", InvalidKey),
     )
-    slot: int  # the slot; 65535 for all of the store (it was flushed)
+    slot: int  # 65535 for the whole store, as after a flush
     view: int
-    sequence: int  # of the first of these keys' changes; it grows by one a key within a view. A gap flushes the slot.
+    sequence: int  # number of the first key's change; grows by one per key within a view. A gap flushes the slot.
     store: str
     keys: tuple[InvalidKey, ...]
 
 
 class SlotRecords(Message, frozen=True, gc=False):
-    """Records and deletions that the receiver lacks, many at a time; answered by ReplicateResponse when all of them are held."""
+    """A batch of records and tombstones that the receiver lacks; answered by ReplicateResponse once all are stored."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x70, 0x21, True
     PARTS = (length("store", 1), count("records", 4), text("store"), entries("records", QuorumRecord))
     store: str
-    records: tuple[QuorumRecord, ...]  # what is held of each key; of kind 3 are evictions: the storage tier has the record
+    records: tuple[QuorumRecord, ...]  # kind 3 marks an evicted record, which the storage tier has
 
 
 class HandoverRequest(Message, frozen=True, gc=False):
-    """Asks who was the primary of slots whether the sender, which is that by now, has been told all that was taken.
+    """Asks a former primary whether it has sent all its accepted writes to the sender, the new primary.
 
-    It is answered by HandoverResponse once the receiver goes by the ring that the sender names (MORE tag 4).
+    It is answered by HandoverResponse once the receiver has applied the ring version in the request (MORE tag 4).
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x71, 0x72, True
@@ -257,8 +256,8 @@ class HandoverRequest(Message, frozen=True, gc=False):
 
 
 class HandoverResponse(Message, frozen=True, gc=False):
-    """The answer to HandoverRequest."""
+    """Response to HandoverRequest."""
 
     TYPE = 0x72
     PARTS = (flag("told"),)
-    told: bool  # every change that the answerer has taken went out before this; else the slots must be compared
+    told: bool  # all of the responder's accepted changes were sent before this; if false, the slots must be compared

@@ -1,4 +1,4 @@
-"""The life of a link: greetings, proofs, credit, farewells (wire-protocol.md, section 4)."""
+"""Link-level messages: handshake, authentication, flow control and shutdown (wire-protocol.md, section 4)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROOF_BYTES: Final = 32
 
 
 class KeepAlive(Message, frozen=True, gc=False):
-    """Nothing: it shows that the sender lives, and is never answered."""
+    """An empty frame that shows that the sender is alive; never answered."""
 
     TYPE = 0x00
 
@@ -58,14 +58,14 @@ class _Greeting(Message, frozen=True, gc=False):
 
 
 class Hello(_Greeting, frozen=True, gc=False):
-    """The dialler's first frame: who it is and what it can do."""
+    """The dialler's first frame: its identity and capabilities."""
 
     TYPE, ANSWER = 0x01, 0x02
     PARTS = _HELLO
 
 
 class HelloReply(_Greeting, frozen=True, gc=False):
-    """The listener's answer to Hello: the same about itself."""
+    """The listener's response to Hello, with the same fields."""
 
     TYPE = 0x02
     PARTS = _HELLO
@@ -80,7 +80,7 @@ class AuthProof(Message, frozen=True, gc=False):
 
 
 class AuthResult(Message, frozen=True, gc=False):
-    """The listener's verdict, and its own proof."""
+    """The listener's authentication result, and its own proof."""
 
     TYPE = 0x04
     PARTS = (u8("status"), u8("error_code"), fixed("proof", PROOF_BYTES))
@@ -90,7 +90,7 @@ class AuthResult(Message, frozen=True, gc=False):
 
 
 class Goodbye(Message, frozen=True, gc=False):
-    """The sender is about to close the link, and why."""
+    """Announces that the sender is closing the link, with the reason."""
 
     TYPE = 0x05
     PARTS = (u16("code"), short_text("reason"))
@@ -99,7 +99,7 @@ class Goodbye(Message, frozen=True, gc=False):
 
 
 class WindowUpdate(Message, frozen=True, gc=False):
-    """The sender of a stream may send so many messages and bytes more."""
+    """Grants the sender of a stream credit for more messages and bytes."""
 
     TYPE = 0x06
     PARTS = (u16("stream"), u32("messages"), u32("bytes"))
@@ -109,7 +109,7 @@ class WindowUpdate(Message, frozen=True, gc=False):
 
 
 class StreamReset(Message, frozen=True, gc=False):
-    """The end of a stream: code 0, the sender has sent all; any other, both directions are given up."""
+    """The end of a stream: code 0 means that the sender is done; any other aborts both directions."""
 
     TYPE = 0x07
     PARTS = (u16("stream"), u16("code"), short_text("reason"))
@@ -119,13 +119,13 @@ class StreamReset(Message, frozen=True, gc=False):
 
 
 class SchemaRequest(Message, frozen=True, gc=False):
-    """Asks for the schema of all messages understood."""
+    """Requests the schema of all supported messages."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x08, 0x09, True
 
 
 class SchemaResponse(Message, frozen=True, gc=False):
-    """The schema of all messages understood, as JSON."""
+    """The schema of all supported messages, as JSON."""
 
     TYPE = 0x09
     PARTS = (length("schema", 4), text("schema"))
@@ -133,7 +133,7 @@ class SchemaResponse(Message, frozen=True, gc=False):
 
 
 class Seal(Message, frozen=True, gc=False):
-    """The signature of the frames behind it, which have so many bytes together."""
+    """The signature of the following frames, whose total size in bytes is covered."""
 
     TYPE = 0x0A
     PARTS = (u32("covered"), fixed("signature", SIGNATURE_BYTES))
@@ -142,7 +142,7 @@ class Seal(Message, frozen=True, gc=False):
 
 
 class GenericError(Message, frozen=True, gc=False):
-    """An error; what extra_data means depends on the code."""
+    """An error; the meaning of extra_data depends on the code."""
 
     TYPE = 0xFF
     PARTS = (u16("error_code"), length("message", 2), u32("extra_data"), text("message"))

@@ -1,4 +1,4 @@
-"""Who is a member, how it is, and what all agree on."""
+"""Membership, failure detection and cluster state messages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hypercache.wire.schema import Message
 
 
 class NodeJoinRequest(Message, frozen=True, gc=False):
-    """A node asks to become a member; host and port are where its cluster port is reached."""
+    """A request to join the cluster; host and port are the address of the node's cluster port."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x30, 0x31, True
     PARTS = (u64("node_id"), length("host", 1), u16("port"), u8("node_type"), u32("capabilities"), text("host"))
@@ -19,7 +19,7 @@ class NodeJoinRequest(Message, frozen=True, gc=False):
 
 
 class NodeJoinResponse(Message, frozen=True, gc=False):
-    """The answer to NodeJoinRequest."""
+    """Response to NodeJoinRequest."""
 
     TYPE = 0x31
     PARTS = (u8("status"), u8("error_code"), u64("cluster_id"), reserved(6))
@@ -29,7 +29,7 @@ class NodeJoinResponse(Message, frozen=True, gc=False):
 
 
 class Heartbeat(Message, frozen=True, gc=False):
-    """A node lives; load is CPU in hundredths of a per cent, timestamp Unix nanoseconds."""
+    """A heartbeat; load is CPU use in hundredths of a percent, timestamp is in Unix nanoseconds."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x32, 0x33, True
     PARTS = (u64("node_id"), u64("timestamp"), u32("load"), reserved(4))
@@ -39,7 +39,7 @@ class Heartbeat(Message, frozen=True, gc=False):
 
 
 class HeartbeatResponse(Message, frozen=True, gc=False):
-    """The answer to Heartbeat, with its timestamp."""
+    """Response to Heartbeat, echoing its timestamp."""
 
     TYPE = 0x33
     PARTS = (u64("timestamp"), u8("status"), reserved(7))
@@ -48,7 +48,7 @@ class HeartbeatResponse(Message, frozen=True, gc=False):
 
 
 class NodeLeaveRequest(Message, frozen=True, gc=False):
-    """Asks that a node leave the cluster for good: itself, or one that is dead; answered by NodeLeaveResponse."""
+    """Requests the permanent removal of the sender or of a dead node; answered by NodeLeaveResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x34, 0x35, True
     PARTS = (u64("node_id"), u64("leaving"))
@@ -57,7 +57,7 @@ class NodeLeaveRequest(Message, frozen=True, gc=False):
 
 
 class NodeLeaveResponse(Message, frozen=True, gc=False):
-    """Whether the node has left: a status, and an error code where that is 1."""
+    """Response to NodeLeaveRequest: a status, and an error code if the status is 1."""
 
     TYPE = 0x35
     PARTS = (u8("status"), u8("error_code"), reserved(6))
@@ -66,14 +66,14 @@ class NodeLeaveResponse(Message, frozen=True, gc=False):
 
 
 class SuspectedNode(Message, frozen=True, gc=False):
-    """One node that is suspected."""
+    """A node suspected of having failed."""
 
     PARTS = (u64("node_id"),)
     node_id: int
 
 
 class Suspicion(Message, frozen=True, gc=False):
-    """Tells the leader which members the sender has not heard for too long; never answered."""
+    """Reports to the leader the members that the sender suspects of having failed; never answered."""
 
     TYPE = 0x60
     PARTS = (count("nodes", 4), entries("nodes", SuspectedNode))
@@ -94,17 +94,17 @@ class Relay(Message, frozen=True, gc=False):
 
 
 class PlanReport(Message, frozen=True, gc=False):
-    """Tells the leader how far a node is with the slots that a rebalancing plan gives it; never answered."""
+    """Reports to the leader a node's progress on the slots that it gains in a rebalancing plan; never answered."""
 
     TYPE = 0x65
     PARTS = (u64("node_id"), u64("plan"), u32("slots_done"), u32("slots_total"), u64("records"), u64("bytes"), u64("view"))
     node_id: int
     plan: int
-    slots_done: int  # the slots of which it holds all
+    slots_done: int  # slots fully received
     slots_total: int  # the slots that it gains
-    records: int  # the records that it was sent for them
+    records: int  # records received for them
     bytes: int
-    view: int = 0  # the ring version of which that is said, where there are stores of level quorum; else 0
+    view: int = 0  # the ring version that the report refers to, if there are quorum stores; else 0
 
 
 class RingNode(Message, frozen=True, gc=False):
@@ -127,7 +127,7 @@ class HashRingUpdate(Message, frozen=True):
 
 
 class HashRingQuery(Message, frozen=True, gc=False):
-    """Asks for the hash ring; answered by HashRingUpdate."""
+    """Requests the hash ring; answered by HashRingUpdate."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x41, 0x40, True
     PARTS = (u64("node_id"), reserved(8))
@@ -135,7 +135,7 @@ class HashRingQuery(Message, frozen=True, gc=False):
 
 
 class ClusterState(Message, frozen=True, gc=False):
-    """What HashRingUpdate has no room for, as MessagePack."""
+    """The cluster state that HashRingUpdate does not carry, as MessagePack."""
 
     TYPE = 0x42
     PARTS = (u64("version"), rest("state"))

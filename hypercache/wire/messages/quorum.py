@@ -1,4 +1,4 @@
-"""Stores of level quorum: leases, comparison, writes."""
+"""Messages of quorum stores: leases, comparison and writes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hypercache.wire.schema import Message
 
 
 class LeaseRequest(Message, frozen=True, gc=False):
-    """Asks the leader for a lease, which runs from the sending of this (consistency.md, rule 4); answered by LeaseResponse."""
+    """Requests a lease from the leader, counted from the time of sending (consistency.md, rule 4); answered by LeaseResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x66, 0x67, True
     PARTS = (u64("node_id"), u64("boot"), u64("applied"))
@@ -17,38 +17,38 @@ class LeaseRequest(Message, frozen=True, gc=False):
 
 
 class LeaseResponse(Message, frozen=True, gc=False):
-    """The answer to LeaseRequest."""
+    """Response to LeaseRequest."""
 
     TYPE = 0x67
     PARTS = (u8("status"), u8("error_code"), u32("lease_ms"), u64("view"))
-    status: int  # 0 granted, 1 refused (see error_code), 2 ask again later
+    status: int  # 0 granted, 1 refused (see error_code), 2 retry later
     error_code: int
-    lease_ms: int  # how long it runs, in milliseconds
-    view: int  # the ring version that the asker must have applied
+    lease_ms: int  # lease duration in milliseconds
+    view: int  # the ring version that the requester must have applied
 
 
 class ComparedSlots(Message, frozen=True, gc=False):
-    """What the primary of slots of a `quorum` store holds of them."""
+    """The primary's digests of slots of a `quorum` store."""
 
     PARTS = (u64("tenure"), flag("repair"), length("slots", 4), length("digests", 4), blob("slots"), blob("digests"))
-    tenure: int  # the epoch that this is in sync with; 0 while the primary has yet to take them over
-    repair: bool  # whether the receiver is to pull what differs, whatever its synced epoch
+    tenure: int  # the primary's synced epoch; 0 until it has taken the slots over
+    repair: bool  # whether the receiver must pull any differences, whatever its synced epoch
     slots: bytes  # the slots, u16 each
     digests: bytes  # the digest of each, u64
 
 
 class QuorumCompare(Message, frozen=True, gc=False):
-    """Asks a replica of `quorum` slots for its synced epochs, and whether it holds the same; answered by QuorumCompared."""
+    """Asks a replica of `quorum` slots for its synced epochs and whether its digests match; answered by QuorumCompared."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x69, 0x6A, True
     PARTS = (length("store", 1), u64("view"), count("slots", 2), text("store"), entries("slots", ComparedSlots))
-    view: int  # the ring version that the sender goes by: the receiver goes by the same one when it answers
+    view: int  # the sender's ring version; the receiver responds under the same one
     store: str
-    slots: tuple[ComparedSlots, ...]  # what the sender holds
+    slots: tuple[ComparedSlots, ...]  # the sender's digests
 
 
 class HeldSlots(Message, frozen=True, gc=False):
-    """A replica's synced epoch of slots, u16 each, and whether it holds the same of them as the asker did."""
+    """A replica's synced epoch for slots (u16 each), and whether their digests match the requester's."""
 
     PARTS = (u64("level"), flag("equal"), length("slots", 4), blob("slots"))
     level: int
@@ -57,7 +57,7 @@ class HeldSlots(Message, frozen=True, gc=False):
 
 
 class QuorumCompared(Message, frozen=True, gc=False):
-    """The answer to QuorumCompare."""
+    """Response to QuorumCompare."""
 
     TYPE = 0x6A
     PARTS = (count("slots", 2), entries("slots", HeldSlots))
@@ -65,7 +65,7 @@ class QuorumCompared(Message, frozen=True, gc=False):
 
 
 class LevelSlot(Message, frozen=True, gc=False):
-    """A slot, and the epoch that what is held of it is in sync with."""
+    """A slot and its synced epoch."""
 
     PARTS = (u16("slot"), u64("level"))
     slot: int
@@ -73,7 +73,7 @@ class LevelSlot(Message, frozen=True, gc=False):
 
 
 class KnownKey(Message, frozen=True, gc=False):
-    """A record or a tombstone that a node holds, by its key."""
+    """The key and stamp of a record or tombstone that a node has."""
 
     PARTS = (length("key", 4), u64("hlc"), u64("origin"), blob("key"))
     hlc: int
@@ -94,19 +94,18 @@ class QuorumRecord(Message, frozen=True, gc=False):
         blob("key"),
         blob("value"),
     )
-    # 0 a record, 1 a tombstone, 2 nothing is held of the key; 4, in QuorumWrite alone, a change of the record before: in the place
-    # of the value stand that one's stamp, hlc u64 and origin u64, and commands in RESP that make the new value; 5 a record whose
-    # value is no string: its type u8, then what that makes of it.
+    # 0 record, 1 tombstone, 2 key unknown; 4 delta (QuorumWrite only), whose value is the base version's stamp (hlc u64, origin
+    # u64) followed by RESP commands; 5 non-string record, whose value is a type code (u8) and that type's encoding.
     kind: int
     hlc: int  # hlc and origin: its stamp; with kind 5 the highest bit of hlc is set
     origin: int
     deadline: int  # Unix milliseconds; 0 for none
-    key: bytes  # key and value: what it is
+    key: bytes
     value: bytes
 
 
 class QuorumPull(Message, frozen=True, gc=False):
-    """Says what the sender holds of slots of a `quorum` store, and asks for what differs; answered by QuorumRecords."""
+    """Lists the sender's records of slots of a `quorum` store and requests the differences; answered by QuorumRecords."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x6B, 0x6C, True
     PARTS = (
@@ -119,26 +118,26 @@ class QuorumPull(Message, frozen=True, gc=False):
         entries("slots", LevelSlot),
         entries("records", KnownKey),
     )
-    view: int  # the ring version that the sender goes by
-    # 0 a replica asks the primary; 1 a primary that takes over asks for what is later at a replica, 2 for all that differs.
+    view: int  # the sender's ring version
+    # 0 a replica pulls from the primary; 1 a new primary pulls later versions from a replica; 2 it pulls all differences.
     kind: int
     store: str
-    slots: tuple[LevelSlot, ...]  # the slots; with kind 1 or 2 the synced epoch that the receiver must have of each
-    records: tuple[KnownKey, ...]  # what the sender holds of them
+    slots: tuple[LevelSlot, ...]  # with kind 1 or 2, each with the synced epoch that the receiver must have
+    records: tuple[KnownKey, ...]  # the sender's records in these slots
 
 
 class QuorumRecords(Message, frozen=True, gc=False):
-    """The answer to QuorumPull."""
+    """Response to QuorumPull."""
 
     TYPE = 0x6C
     PARTS = (u64("number"), count("slots", 2), count("records", 4), entries("slots", LevelSlot), entries("records", QuorumRecord))
-    number: int  # names this answer, for QuorumLevel; 0 where none is wanted
-    slots: tuple[LevelSlot, ...]  # those that are answered in full, with the epoch that the sender is in sync with
-    records: tuple[QuorumRecord, ...]  # what differs in them
+    number: int  # identifies this response in a QuorumLevel; 0 if none is wanted
+    slots: tuple[LevelSlot, ...]  # the slots covered completely, with the sender's synced epoch
+    records: tuple[QuorumRecord, ...]  # the records that differ in them
 
 
 class QuorumWrite(Message, frozen=True, gc=False):
-    """Changes of a `quorum` store that its primary has made; answered by QuorumWritten when all of them are held."""
+    """The primary's changes to a `quorum` store; answered by QuorumWritten once all are stored."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x6D, 0x6E, True
     PARTS = (length("store", 1), u64("view"), count("records", 4), text("store"), entries("records", QuorumRecord))
@@ -148,7 +147,7 @@ class QuorumWrite(Message, frozen=True, gc=False):
 
 
 class LaterRecord(Message, frozen=True, gc=False):
-    """Which of the records of a QuorumWrite is held under a later stamp, and under which."""
+    """The index of a record in a QuorumWrite that was not applied, and the receiver's stamp for that key."""
 
     PARTS = (u32("place"), u64("hlc"), u64("origin"))
     place: int
@@ -157,23 +156,23 @@ class LaterRecord(Message, frozen=True, gc=False):
 
 
 class QuorumWritten(Message, frozen=True, gc=False):
-    """The answer to QuorumWrite."""
+    """Response to QuorumWrite."""
 
     TYPE = 0x6E
     PARTS = (u8("status"), count("later", 4), entries("later", LaterRecord))
-    status: int  # 0 where all are held but those named in ``later``; 2 where they should be sent again later
-    # Those that are held under a later stamp; under an earlier one where the record that a change was made of is not held: then the
-    # whole is to be sent.
+    status: int  # 0 if all were stored except those in ``later``; 2 to retry later
+    # Records for which the receiver has a later stamp. An earlier stamp means that a delta's base is missing, so the full record
+    # must be sent.
     later: tuple[LaterRecord, ...]
 
 
 class QuorumLevel(Message, frozen=True, gc=False):
-    """Tells the primary of slots of a `quorum` store that all of a QuorumRecords is held; never answered."""
+    """Confirms to the primary of `quorum` slots that a QuorumRecords is fully stored; never answered."""
 
     TYPE = 0x6F
     PARTS = (length("store", 1), u64("view"), u64("number"), text("store"))
-    view: int  # the ring version that the sender goes by
-    number: int  # which QuorumRecords that was
+    view: int  # the sender's ring version
+    number: int  # the number of that QuorumRecords
     store: str
 
 

@@ -14,7 +14,7 @@ _VOTE_ANSWER: Final = (u64("term"), flag("vote_granted"), reserved(7))
 
 
 class VoteRequest(Message, frozen=True, gc=False):
-    """Raft: a candidate asks for a vote; transfer says that the leader itself wished it."""
+    """Raft: a candidate requests a vote; transfer marks a leadership transfer."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x10, 0x11, True
     PARTS = (*_VOTE, trailing_flag("transfer"))
@@ -26,7 +26,7 @@ class VoteRequest(Message, frozen=True, gc=False):
 
 
 class VoteResponse(Message, frozen=True, gc=False):
-    """Raft: the answer to a candidate."""
+    """Raft: response to VoteRequest."""
 
     TYPE = 0x11
     PARTS = _VOTE_ANSWER
@@ -65,7 +65,7 @@ class AppendEntries(Message, frozen=True):
 
 
 class AppendResponse(Message, frozen=True, gc=False):
-    """Raft: a follower's answer; on success conflict_index and conflict_term name the last entry known to match."""
+    """Raft: a follower's response; on success conflict_index and conflict_term name the last entry known to match."""
 
     TYPE = 0x13
     PARTS = (u64("term"), flag("success"), u64("conflict_index"), u64("conflict_term"))
@@ -99,7 +99,7 @@ class InstallSnapshot(Message, frozen=True, gc=False):
 
 
 class SnapshotResponse(Message, frozen=True, gc=False):
-    """Raft: where the next chunk must begin."""
+    """Raft: the offset at which the next snapshot chunk must start."""
 
     TYPE = 0x15
     PARTS = (u64("term"), flag("success"), u64("next_offset"))
@@ -120,7 +120,7 @@ class PreVoteRequest(Message, frozen=True, gc=False):
 
 
 class PreVoteResponse(Message, frozen=True, gc=False):
-    """Raft: the answer to PreVoteRequest; laid out as VoteResponse."""
+    """Raft: response to PreVoteRequest; laid out as VoteResponse."""
 
     TYPE = 0x17
     PARTS = _VOTE_ANSWER
@@ -129,7 +129,7 @@ class PreVoteResponse(Message, frozen=True, gc=False):
 
 
 class TimeoutNow(Message, frozen=True, gc=False):
-    """Raft: the leader asks a voter to campaign at once, to hand the leadership over."""
+    """Raft: the leader makes a voter campaign immediately, to transfer leadership."""
 
     TYPE = 0x18
     PARTS = (u64("term"), u64("leader_id"))
@@ -138,7 +138,7 @@ class TimeoutNow(Message, frozen=True, gc=False):
 
 
 class Propose(Message, frozen=True, gc=False):
-    """Raft: a proposal on its way to the leader; an entry of type 1 holds this payload."""
+    """Raft: a proposal forwarded to the leader; an entry of type 1 holds this payload."""
 
     TYPE, ANSWER = 0x19, 0x1A
     PARTS = (u64("client_id"), u64("sequence"), u64("lowest_unanswered"), rest("data"))
@@ -149,7 +149,7 @@ class Propose(Message, frozen=True, gc=False):
 
 
 class ProposeResponse(Message, frozen=True, gc=False):
-    """Raft: where the leader put a proposal (not: that it is committed); status 0 taken, 1 error, 2 retry later."""
+    """Raft: the log position of a proposal, which may not be committed yet; status 0 accepted, 1 error, 2 retry later."""
 
     TYPE = 0x1A
     PARTS = (u8("status"), u8("error_code"), u64("client_id"), u64("sequence"), u64("term"), u64("index"), u64("leader_id"))
@@ -163,7 +163,7 @@ class ProposeResponse(Message, frozen=True, gc=False):
 
 
 class ReadIndex(Message, frozen=True, gc=False):
-    """Raft: asks the leader from which index on a linearizable read may be served; context names the read."""
+    """Raft: requests the index at which a linearizable read may be served; context identifies the read."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x1B, 0x1C, True
     PARTS = (u64("context"),)
