@@ -122,7 +122,7 @@ class FilterPusher:
             for link, transfers in self._transfers.items():
                 self._invalidate_replaced(link, transfers)
             for name, source in self._filters.all.items():
-                self._send_deltas(name, source, beat=heartbeat)
+                self._send_deltas(name, source, heartbeat=heartbeat)
             more = self._send_pages(now)
         finally:
             self._schedule(FILTER_PUSH_SECONDS if more else FILTER_BEAT_SECONDS)
