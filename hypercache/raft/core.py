@@ -1,6 +1,6 @@
-"""The core of a Raft node: terms, votes, roles, and what is handed out to be written and sent (Raft paper, figure 2).
+"""Raft state machine of one node: terms, votes and roles (Raft paper, figure 2).
 
-It knows no clock, no socket and no disk: `tick` counts time, `step` takes messages, `ready` says what to do, and in which order.
+It has no clock, socket or disk: `tick` advances time, `step` handles a message, and `ready` returns the work to do.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 
 class State(Enum):
-    """What a node is in its term."""
+    """A node's role in the current term."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -57,11 +57,11 @@ class State(Enum):
 
 
 class Raft:
-    """One node of one group.
+    """One node of one Raft group.
 
-    ``hard_state`` is the last durable one, ``snapshot`` the newest durable snapshot (in a new group index 0 with the first
-    configuration), and ``entries`` are the durable ones behind it. The state machine has applied entries up to ``applied``, at
-    least the snapshot's index. Raises MalformedMessageError if a configuration entry is damaged.
+    ``hard_state`` is the last durable hard state, ``snapshot`` the newest durable snapshot (in a new group, index 0 with the first
+    configuration), and ``entries`` the durable entries after it. The state machine has applied entries up to ``applied``, at least
+    the snapshot's index. Raises MalformedMessageError if a configuration entry is corrupt.
     """
 
     def __init__(
@@ -84,34 +84,35 @@ class Raft:
         self.log.commit_to(min(max(state.commit, applied), self.log.last_index))
         self.log.applied = max(self.log.applied, applied)
         self.term = state.term
-        self.vote = state.vote  # whom this node voted for in it; 0 for nobody
-        self.leader = 0  # the leader of the term as far as it is known; 0 for none
-        self.durable_vote = (state.term, state.vote)  # term and vote as the disk holds them
+        self.vote = state.vote  # the node voted for in this term; 0 for none
+        self.leader = 0  # the term's leader; 0 if unknown
+        self.durable_vote = (state.term, state.vote)  # term and vote as stored on disk
         self.outbox = Outbox()
-        self.reads: list[ReadState] = []  # reads that the next Ready hands out
-        self.answers: list[ProposeResponse] = []  # answers to forwarded proposals that the next Ready hands out
+        self.reads: list[ReadState] = []  # reads for the next Ready
+        self.answers: list[ProposeResponse] = []  # responses to forwarded proposals, for the next Ready
         self.role: Follower | Candidate | Leader = Follower(self)
         self._random = random
         self._elapsed = 0
-        # A restart forgets whom it heard; under a lease it must not help to elect another before the old one's lease has ended.
+        # Ticks since the last contact with a leader. A restart loses this, so with leases assume a recent contact: the node must
+        # not help elect a new leader before the old lease has expired.
         self._contact = 0 if options.lease_ticks and state.term else options.election_ticks
         self._timeout = 0
-        # The election timeout is a short one: the link to the leader has ended.
+        # Whether the election timeout is shortened because the link to the leader closed.
         self._hurried = False
         self._restart_timer()
         self._chunks: tuple[Chunk, ...] = ()
         self._snapshot: SnapshotMeta | None = None
         self._handed_state = HardState(state.term, state.vote, self.log.committed)
-        # The readies whose fsync is awaited, with the vote that each makes durable.
+        # The readies waiting for their fsync, each with the vote that it makes durable.
         self._awaited: deque[tuple[int, tuple[int, int]]] = deque()
         self._number = 0
-        self.has_ready = True  # whether something happened since the last `ready` that may have to be followed by something
+        self.has_ready = True  # whether the next `ready` may contain work
 
-    # What can be read
+    # State
 
     @property
     def state(self) -> State:
-        """What this node is in its term."""
+        """This node's role in the current term."""
         if isinstance(self.role, Leader):
             return State.LEADER
         if isinstance(self.role, Candidate):
@@ -130,7 +131,7 @@ class Raft:
 
     @property
     def promotable(self) -> bool:
-        """Whether this node may campaign: it votes, or is not surely removed yet (dissertation, section 4.2.2)."""
+        """Whether this node may campaign: it is a voter, or its removal is not yet committed (dissertation, section 4.2.2)."""
         return self.log.may_campaign(self.node_id)
 
     @property
@@ -142,35 +143,35 @@ class Raft:
 
     @property
     def ticks_left(self) -> int:
-        """How many ticks may be given at once without making a campaign late; a leader's heartbeats are late by them."""
+        """How many ticks may be batched without delaying a campaign. A leader's heartbeats are delayed by that much."""
         if isinstance(self.role, Leader) or not self.promotable:
             return self.options.election_ticks
         return max(1, self._timeout - self._elapsed)
 
     @property
     def progress(self) -> Mapping[int, Progress]:
-        """A leader's followers, with `match` and `next` of each; empty on another node."""
+        """The leader's `Progress` for each follower; empty on other nodes."""
         return self.role.progress if isinstance(self.role, Leader) else {}
 
-    # What a driver calls
+    # Driver interface
 
     def tick(self) -> None:
-        """Let one tick pass."""
+        """Advance time by one tick."""
         self.has_ready = True
         self._elapsed += 1
         self._contact += 1
         self.role.tick()
 
     def step(self, sender: int, message: Message, exchange: int = 0) -> None:
-        """Take a message from a peer.
+        """Handle a message from a peer.
 
-        ``sender`` is the authenticated peer: ids inside messages must be its own. ``exchange`` is a request's number, to be given
-        back with the answer; for an answer the number of its request, 0 for the oldest that is not answered.
+        ``sender`` is the authenticated peer; ids inside the message must match it. For a request, ``exchange`` is the number to
+        echo in the response. For a response, it is the number of its request, or 0 for the oldest unanswered one.
 
         Raises:
-            ConsistencyError: a promise of Raft is broken; the node must stop.
-            MalformedMessageError: a configuration entry is damaged.
-            RaftError: it is no message of Raft.
+            ConsistencyError: a Raft invariant is violated; the node must stop.
+            MalformedMessageError: a configuration entry is corrupt.
+            RaftError: this is not a Raft message.
         """
         handler = _HANDLERS.get(type(message))
         if handler is None:
@@ -180,7 +181,7 @@ class Raft:
             self.has_ready = changed
 
     def campaign(self) -> None:
-        """Try to become the leader. Raises RaftError if this node does not vote, or a leader's lease may still run."""
+        """Start a campaign. Raises RaftError if this node is not a voter or a leader's lease may still be valid."""
         if isinstance(self.role, Leader):
             return
         if not self.promotable:
@@ -197,15 +198,15 @@ class Raft:
         self.role.start()
 
     def propose(self, data: bytes, *, client_id: int = 0, sequence: int = 0, lowest_unanswered: int = 0) -> int:
-        """Propose data; a node that is not the leader sends it there.
+        """Propose data. A follower forwards the proposal to the leader.
 
-        ``client_id`` is 0 for a proposal without a session (`sessions`). ``lowest_unanswered`` is the lowest of the client's
-        sequences whose answer it still waits for. Returns the entry's index; 0 where it was sent to the leader, whose answer comes
-        with a Ready.
+        ``client_id`` is 0 for a proposal without a session (`sessions`). ``lowest_unanswered`` is the client's lowest sequence
+        number without a response. Returns the entry's index, or 0 if the proposal was forwarded; the leader's response then arrives
+        in a Ready.
 
         Raises:
             NotLeaderError: no leader is known.
-            BusyError: the leader holds too much that is not committed, or is handing over.
+            BusyError: the leader has too much uncommitted data, or is transferring leadership.
         """
         role = self.role
         self.has_ready = True
@@ -217,40 +218,40 @@ class Raft:
         return 0
 
     def propose_configuration(self, voters: Iterable[int], learners: Iterable[int] = (), *, auto_leave: bool = True) -> int:
-        """Propose other members, by joint consensus where the voters change; return the entry's index.
+        """Propose a membership change, by joint consensus if the voters change. Return the entry's index.
 
-        With ``auto_leave`` the leader ends the joint configuration by itself.
+        With ``auto_leave`` the leader leaves the joint configuration automatically.
 
         Raises:
-            NotLeaderError: this node does not lead.
-            ConfigurationChangeError: the change is malformed, or one is under way.
-            BusyError: the leadership is being handed over, or nothing of this term is committed yet.
+            NotLeaderError: this node is not the leader.
+            ConfigurationChangeError: the change is invalid, or another is in progress.
+            BusyError: leadership is being transferred, or no entry of this term is committed yet.
         """
         role = require_leader(self.role, self.leader)
         self.has_ready = True
         return role.propose_configuration(voters, learners, auto_leave=auto_leave)
 
     def leave_joint(self) -> int:
-        """End a change of members that was begun without ``auto_leave``; return the entry's index.
+        """Complete a membership change that was started without ``auto_leave``. Return the entry's index.
 
         Raises:
-            NotLeaderError: this node does not lead.
-            ConfigurationChangeError: there is none, or its beginning is not committed yet.
-            BusyError: the leadership is being handed over, or nothing of this term is committed yet.
+            NotLeaderError: this node is not the leader.
+            ConfigurationChangeError: there is no joint configuration, or it is not committed yet.
+            BusyError: leadership is being transferred, or no entry of this term is committed yet.
         """
         role = require_leader(self.role, self.leader)
         self.has_ready = True
         return role.leave_joint()
 
     def read_index(self, context: int) -> None:
-        """Ask for a linearizable read; a `ReadState` with the context comes with a Ready.
+        """Request a linearizable read. A later Ready contains a `ReadState` with this context.
 
-        A read forwarded to the leader may be lost with the message: the caller asks again, under another context. ``context`` names
-        the read; it is never given twice, not by an earlier start of this node either.
+        A request forwarded to the leader may be lost; the caller then retries with a new context. ``context`` identifies the read
+        and must never be reused, even across restarts.
 
         Raises:
             NotLeaderError: no leader is known.
-            BusyError: too many reads wait.
+            BusyError: too many reads are waiting.
         """
         self.has_ready = True
         if isinstance(self.role, Leader):
@@ -261,39 +262,39 @@ class Raft:
             raise NotLeaderError(0)
 
     def transfer_leadership(self, target: int) -> None:
-        """Hand the leadership to another voter; proposals are refused until it has it, or an election timeout has passed.
+        """Transfer leadership to another voter. Proposals are rejected until that succeeds or an election timeout passes.
 
         Raises:
-            NotLeaderError: this node does not lead.
-            RaftError: the target does not vote.
-            BusyError: a transfer is under way.
+            NotLeaderError: this node is not the leader.
+            RaftError: the target is not a voter.
+            BusyError: a transfer is in progress.
         """
         role = require_leader(self.role, self.leader)
         self.has_ready = True
         role.transfer(target)
 
     def tell_commits(self) -> None:
-        """Have every follower hear at once what is committed by now, whatever `Options.prompt_commits` says; if this node leads."""
+        """On the leader, send the commit index to all followers now, regardless of `Options.prompt_commits`."""
         if isinstance(self.role, Leader):
             self.has_ready = True
             self.role.replication.await_commit(self.log.committed)
 
     @property
     def withholds(self) -> bool:
-        """Whether the last `ready` has left out entries for followers that no majority needs (`Options.spared_max_bytes`)."""
+        """Whether the last `ready` withheld entries from followers not needed for a majority (`Options.spared_max_bytes`)."""
         return isinstance(self.role, Leader) and bool(self.role.replication.withheld)
 
     def send_withheld(self) -> None:
-        """Have the next `ready` send them."""
+        """Make the next `ready` send the withheld entries."""
         if isinstance(self.role, Leader) and self.role.replication.withheld:
             self.has_ready = True
             self.role.replication.send_withheld()
 
     def compact(self, index: int, keep: int = 0) -> None:
-        """Drop the log up to an applied index of which a durable snapshot exists.
+        """Drop the log up to an applied index for which a durable snapshot exists.
 
-        At least ``keep`` entries before it stay, for followers that lag a little. A leader also keeps those behind a snapshot that
-        it is sending, up to ``catch_up_max_bytes``. Raises RaftError if the entry is not applied yet.
+        At least ``keep`` earlier entries remain for slightly lagging followers. A leader also keeps up to ``catch_up_max_bytes`` of
+        the entries after a snapshot that it is sending. Raises RaftError if the entry is not applied yet.
         """
         log = self.log
         log.check_applied(index)
@@ -304,20 +305,21 @@ class Raft:
         log.compact(index, keep)
 
     def lost(self, node_id: int) -> None:
-        """Note that the link to a peer dropped, or is there again: what was sent to it and not answered is lost.
+        """Report that the link to a peer was lost or replaced, so that unanswered requests are lost.
 
-        A leader then begins anew with that peer at once, where it would else find out by the next heartbeats. Forwarded proposals
-        and reads are the caller's to repeat.
+        A leader then probes that peer immediately instead of at the next heartbeat. The caller must retry forwarded proposals and
+        reads.
         """
         if isinstance(self.role, Leader):
             self.has_ready = True
             self.role.replication.lost(node_id)
 
     def hung_up(self, node_id: int) -> None:
-        """Note that the link to a peer ended: its process has, most likely, and does not only keep silent.
+        """Report that a peer closed its link, which most likely means that its process has exited.
 
-        Who followed it does not wait out the election timeout: it campaigns, and helps others to, soon. Where it was mistaken,
-        those who still hear the leader refuse their pre-votes, and nothing changes. With leases it waits, for they may run still.
+        If that peer was the leader, this node shortens its election timeout and grants pre-votes again. If the leader is in fact
+        alive, its other followers deny the pre-vote and nothing changes. With leases the node waits, because a lease may still be
+        valid.
         """
         self.lost(node_id)
         options = self.options
@@ -327,14 +329,14 @@ class Raft:
             self._hurried = True
 
     def ready(self) -> Ready:
-        """Return what is to be done now (see `hypercache.raft.ready`)."""
+        """Return the pending work (see `hypercache.raft.ready`)."""
         log = self.log
         if isinstance(self.role, Leader):
             self.role.flush()
         handed = self._handed_state
         hard_state = None
         voted = handed.term != self.term or handed.vote != self.vote
-        # What is not durable is no part of the hint: of a torn write it could survive alone, over entries that were to be replaced.
+        # Limit the hint to durable entries: after a torn write it could otherwise cover old entries that were being replaced.
         commit = min(log.committed, log.durable)
         if voted or commit > handed.commit:
             hard_state = self._handed_state = HardState(self.term, self.vote, max(commit, handed.commit))
@@ -367,9 +369,9 @@ class Raft:
         return ready
 
     def advance(self, ready: Ready) -> None:
-        """Note that all a Ready wanted written is durable: what was held for it may leave.
+        """Report that a Ready's writes are durable, which releases the messages held for it.
 
-        Raises RaftError where it is not the oldest. Those that need no fsync are not counted.
+        Readies must be advanced in order, except those that need no fsync. Raises RaftError otherwise.
         """
         if not ready.number:
             return
@@ -382,11 +384,11 @@ class Raft:
         role, committed = self.role, log.committed
         if not isinstance(role, Follower):
             role.made_durable()
-        # What a leader's disk has is no news where it is not what was waited for.
+        # An fsync that released, committed and changed nothing needs no new Ready.
         if released or log.can_apply or log.committed > committed or self.role is not role:
             self.has_ready = True
 
-    # What the roles call
+    # Called by the roles
 
     def timed_out(self) -> bool:
         """Whether an election timeout has passed."""
@@ -398,7 +400,7 @@ class Raft:
         self._timeout = self.options.election_ticks + self._random.randrange(self.options.election_ticks)
 
     def become_follower(self, term: int, leader: int) -> None:
-        """Follow; a new term begins without a vote."""
+        """Become a follower. A new term clears the vote."""
         if term > self.term:
             self.term = term
             self.vote = 0
@@ -413,7 +415,7 @@ class Raft:
         self.leader = leader
 
     def elect(self, *, transfer: bool = False) -> None:
-        """Begin an election: a new term, a vote for oneself (Raft paper, section 5.2)."""
+        """Start an election: increment the term and vote for this node (Raft paper, section 5.2)."""
         self.term += 1
         self.vote = self.node_id
         self.leader = 0
@@ -422,18 +424,18 @@ class Raft:
         self.role.start()
 
     def vote_for(self, candidate: int) -> None:
-        """Give this term's vote."""
+        """Cast this term's vote."""
         self.vote = candidate
         self._restart_timer()
 
     def become_leader(self) -> None:
-        """Lead the current term."""
+        """Become the leader of the current term."""
         self.leader = self.node_id
         self.role = Leader(self)
         self.role.start()
 
     def receive_chunk(self, chunk: Chunk, snapshot: SnapshotMeta | None) -> None:
-        """Hand out a piece of a snapshot; with the last one the log begins behind it."""
+        """Queue a snapshot chunk for the next Ready. With the last chunk, the snapshot replaces the log."""
         self._chunks += (chunk,)
         if snapshot is not None:
             self._snapshot = snapshot
@@ -442,7 +444,7 @@ class Raft:
     # The log
 
     def _heard(self, sender: int, term: int) -> None:
-        """Follow the leader of a term that is not behind this node's."""
+        """Accept ``sender`` as the leader of a term that is at least this node's."""
         if term == self.term and self.leader not in (0, sender):
             raise ConsistencyError(f"nodes {self.leader} and {sender} both lead term {term}")
         if term > self.term or self.leader != sender or not isinstance(self.role, Follower):
@@ -457,17 +459,17 @@ class Raft:
             return
         self._heard(sender, message.term)
         assert isinstance(self.role, Follower)
-        answer = self.role.append(message)
+        response = self.role.append(message)
         log = self.log
         if self.durable_vote[0] == self.term:
-            if not answer.success or answer.conflict_index <= log.durable:
-                self.outbox.reply(sender, answer, exchange)
+            if not response.success or response.conflict_index <= log.durable:
+                self.outbox.reply(sender, response, exchange)
                 return
             if not message.entries and log.durable and log.durable >= log.first_index - 1:
-                # A slow disk must not look like a dead node, nor hold up reads: what it has of the log is said at once.
+                # A slow disk must not look like a dead node or delay reads: answer heartbeats at once with the durable index.
                 self.outbox.reply(sender, AppendResponse(self.term, True, log.durable, log.term_of(log.durable)), exchange)
                 return
-        self.outbox.promise(sender, answer, exchange)
+        self.outbox.promise(sender, response, exchange)
 
     def _on_append_response(self, sender: int, message: AppendResponse, exchange: int) -> object:
         if message.term > self.term:
@@ -494,7 +496,7 @@ class Raft:
 
 
 _QUIET: Final = object()
-"""What a handler returns where nothing is to be done behind it."""
+"""Returned by a handler if the message caused no work for a Ready."""
 
 _HANDLERS: Final[dict[type[Message], Callable[..., object]]] = {
     VoteRequest: elections.on_vote_request,

@@ -1,4 +1,4 @@
-"""How a node answers those who campaign, and takes their answers (Raft paper, 5.2 and 5.4.1; dissertation, 3.10, 4.2.3, 9.6)."""
+"""Handlers for vote requests and responses (Raft paper, 5.2 and 5.4.1; dissertation, 3.10, 4.2.3, 9.6)."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 def on_vote_request(raft: Raft, sender: int, message: VoteRequest, exchange: int) -> None:
-    """Grant or refuse a vote: one a term, to a log that lacks nothing committed."""
+    """Grant at most one vote per term, and only to a candidate whose log is up to date."""
     if message.term >= raft.term and raft.hears_leader and not message.transfer:
-        # Also in its own term, which a stray answer may have raised meanwhile: a lease would not hold else.
+        # Also deny in the current term, which a stray response may have raised. Otherwise leases would be unsafe.
         raft.outbox.reply(sender, VoteResponse(raft.term, False), exchange)
         return
     if message.term > raft.term:
@@ -31,7 +31,7 @@ def on_vote_request(raft: Raft, sender: int, message: VoteRequest, exchange: int
 
 
 def on_pre_vote_request(raft: Raft, sender: int, message: PreVoteRequest, exchange: int) -> None:
-    """Say whether a vote would be granted; nothing changes by it."""
+    """Respond whether a vote would be granted, without changing any state."""
     granted = (
         message.term > raft.term
         and _knows_members(raft)
@@ -42,7 +42,7 @@ def on_pre_vote_request(raft: Raft, sender: int, message: PreVoteRequest, exchan
 
 
 def _knows_members(raft: Raft) -> bool:
-    """Whether this node has a log: one that lost it, or never had one, must not help a candidate that lacks what it once held."""
+    """Return whether this node has a log. A node that lost its log must not vote: the candidate may lack entries that it had."""
     return bool(raft.log.configuration.voters)
 
 
@@ -55,7 +55,7 @@ def on_vote_response(raft: Raft, sender: int, message: VoteResponse, exchange: i
 
 
 def on_pre_vote_response(raft: Raft, sender: int, message: PreVoteResponse, exchange: int) -> None:
-    """Count an answer: granted ones carry the term asked about, refusals the term of who refuses."""
+    """Count a pre-vote. A grant carries the requested term, a denial the voter's own term."""
     if not message.vote_granted and message.term > raft.term:
         raft.become_follower(message.term, 0)
     elif isinstance(raft.role, Candidate) and raft.role.pre and message.term == raft.term + message.vote_granted:
@@ -63,6 +63,6 @@ def on_pre_vote_response(raft: Raft, sender: int, message: PreVoteResponse, exch
 
 
 def on_timeout_now(raft: Raft, sender: int, message: TimeoutNow, exchange: int) -> None:
-    """Campaign at once, since the leader wishes it."""
+    """Campaign immediately, for a leadership transfer."""
     if message.term == raft.term and raft.leader == sender and raft.promotable:
         raft.elect(transfer=True)

@@ -1,4 +1,4 @@
-"""Proposals and reads that others forward to the leader, and its answers to ours (dissertation, sections 6.2 to 6.4)."""
+"""Handlers for proposals and reads forwarded to the leader, and their responses (dissertation, sections 6.2 to 6.4)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _BUSY: Final = ErrorCode.RATE_LIMITED & 0xFF
 
 
 def on_propose(raft: Raft, sender: int, message: Propose, exchange: int) -> None:
-    """Take a proposal into the log, and say where."""
+    """Append a forwarded proposal and respond with its index."""
     status, code, index = Status.ERROR, NOT_LEADER, 0
     if isinstance(raft.role, Leader):
         try:
@@ -34,12 +34,12 @@ def on_propose(raft: Raft, sender: int, message: Propose, exchange: int) -> None
 
 
 def on_propose_response(raft: Raft, sender: int, message: ProposeResponse, exchange: int) -> None:
-    """Hand the answer to the driver."""
+    """Pass the response to the driver."""
     raft.answers.append(message)
 
 
 def on_read_index(raft: Raft, sender: int, message: ReadIndex, exchange: int) -> None:
-    """Take a read; it is answered once it is confirmed."""
+    """Start a forwarded read. The response is sent once leadership is confirmed."""
     read = Read(message.context, sender, exchange)
     if not isinstance(raft.role, Leader):
         refuse_read(raft, read)
@@ -51,5 +51,5 @@ def on_read_index(raft: Raft, sender: int, message: ReadIndex, exchange: int) ->
 
 
 def on_read_index_response(raft: Raft, sender: int, message: ReadIndexResponse, exchange: int) -> None:
-    """Hand the read to the driver."""
+    """Pass the read to the driver."""
     raft.reads.append(ReadState(message.context, message.index if message.status == Status.SUCCESS else 0))

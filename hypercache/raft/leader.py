@@ -1,4 +1,4 @@
-"""A leader: takes proposals, commits, answers reads, changes members, hands over (Raft paper, figure 2; dissertation, 3 to 6)."""
+"""The leader role: proposals, commits, reads, membership changes, transfer (Raft paper, figure 2; dissertation, 3 to 6)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _DATA: Final = int(EntryType.DATA)
 
 
 class Leader:
-    """The role of a leader; it ends with the term."""
+    """The role of the leader, for one term."""
 
     __slots__ = ("_leases", "_raft", "_reads", "_ticks", "_transfer_ticks", "_transferee", "replication")
 
@@ -35,23 +35,23 @@ class Leader:
         self._ticks = 0
         self._transferee = 0
         self._transfer_ticks = 0
-        # A transfer makes followers vote while the lease runs: from then on it counts for nothing (dissertation, section 6.4.1).
+        # A transfer makes followers vote despite the lease, so it disables leases for the term (dissertation, section 6.4.1).
         self._leases = raft.options.lease_ticks > 0
         self.replication = Replication(raft)
 
     def start(self) -> None:
-        """Take office: an entry of the new term, without which nothing commits (dissertation, section 6.4)."""
+        """Append a no-op entry of the new term, without which nothing can be committed (dissertation, section 6.4)."""
         log = self._raft.log
         self.replication.follow(log.configuration.members(), log.last_index + 1)
         self.replication.await_commit(log.add(LogEntry(self._raft.term, EntryType.NO_OP, b"")))
 
     @property
     def progress(self) -> dict[int, Progress]:
-        """The followers."""
+        """The progress of each follower."""
         return self.replication.progress
 
     def tick(self) -> None:
-        """Show life, see whether a majority does, give up a transfer that does not come about."""
+        """Send heartbeats, check the quorum, and abort a leadership transfer that has timed out."""
         raft = self._raft
         options = raft.options
         self._ticks += 1
@@ -77,7 +77,7 @@ class Leader:
         return bool(self._agreed(active, 1))
 
     def _agreed(self, values: dict[int, int], own: int) -> int:
-        """Return what a majority has reached of what each follower and this node has."""
+        """Return the highest value that a majority has reached, given the followers' values and this node's."""
         configuration = self._raft.log.configuration
         values[self._raft.node_id] = own
         return joint_value(configuration.voters, configuration.outgoing, values)
@@ -100,21 +100,21 @@ class Leader:
         return index
 
     def propose_configuration(self, voters: Iterable[int], learners: Iterable[int], *, auto_leave: bool) -> int:
-        """Append the beginning of a change of members; return its index.
+        """Append the first entry of a membership change and return its index.
 
         Raises:
-            ConfigurationChangeError: the change is malformed, or one is under way.
-            BusyError: the leadership is being handed over, or nothing of this term is committed yet.
+            ConfigurationChangeError: the change is invalid, or another is in progress.
+            BusyError: leadership is being transferred, or no entry of this term is committed yet.
         """
         self._check_change()
         return self._append_configuration(self._raft.log.configuration.change(voters, learners, auto_leave=auto_leave))
 
     def leave_joint(self) -> int:
-        """Append the end of a change that does not end by itself; return its index.
+        """Append the entry that leaves a joint configuration and return its index.
 
         Raises:
-            ConfigurationChangeError: there is none, or its beginning is not committed yet.
-            BusyError: as above.
+            ConfigurationChangeError: there is no joint configuration, or it is not committed yet.
+            BusyError: as for `propose_configuration`.
         """
         self._check_change()
         return self._append_configuration(self._raft.log.configuration.leave())
@@ -132,7 +132,7 @@ class Leader:
         log = self._raft.log
         before = log.configuration.members()
         log.append([LogEntry(self._raft.term, EntryType.CONFIGURATION, configuration.encode())])
-        # Who goes is sent the log until its going is committed, so that it hears of it, and does not campaign.
+        # Replicate to removed nodes until their removal is committed, so that they learn of it and do not campaign.
         self.replication.follow({*before, *configuration.members()}, log.last_index)
         self.replication.await_commit(log.last_index)
         return log.last_index
@@ -144,11 +144,11 @@ class Leader:
         return log.term_of(log.committed) == self._raft.term
 
     def made_durable(self) -> None:
-        """See what this node's own disk makes committed: it counts for itself like any other."""
+        """Advance the commit index after a local fsync. The leader's disk counts like any follower's."""
         self._commit()
 
     def _commit(self) -> None:
-        """Commit what a majority holds, if it is of this term (figure 2, rules for leaders; section 5.4.2)."""
+        """Commit the highest entry of this term that a majority has (figure 2, rules for leaders; section 5.4.2)."""
         raft = self._raft
         log = raft.log
         if log.committed == log.last_index:
@@ -171,23 +171,23 @@ class Leader:
         if len(self.progress) >= len(configuration.members()):
             self._dismiss(configuration)
         if raft.node_id not in configuration.voters:
-            # A leader manages the change that removes it, and goes once it is committed (dissertation, section 4.2.2).
+            # A leader manages the change that removes it, and steps down once that is committed (dissertation, section 4.2.2).
             self.replication.heartbeat()
             self.flush()
-            heir = max(configuration.voters, key=lambda node: self.progress[node].match)
-            raft.outbox.tell(heir, TimeoutNow(raft.term, raft.node_id))
+            successor = max(configuration.voters, key=lambda node: self.progress[node].match)
+            raft.outbox.tell(successor, TimeoutNow(raft.term, raft.node_id))
             raft.become_follower(raft.term, 0)
 
     def _dismiss(self, configuration: Configuration) -> None:
-        """Let those who are no members any more know that this is committed, and forget them."""
+        """Send the commit index to removed members one last time, then stop replicating to them."""
         if self.progress.keys() - set(configuration.members()):
             self.flush()
             self.replication.follow(configuration.members(), self._raft.log.last_index)
 
-    # Answers
+    # Responses
 
     def append_response(self, sender: int, message: AppendResponse, exchange: int) -> bool:
-        """Take a follower's answer to AppendEntries; return whether anything may follow: to be sent, applied or read."""
+        """Handle a response to AppendEntries. Return whether there may now be something to send, apply or read."""
         progress = self.progress.get(sender)
         if progress is None:
             return False
@@ -206,7 +206,7 @@ class Leader:
         return not quiet or reading or self._transferee > 0 or log.committed > committed
 
     def snapshot_response(self, sender: int, message: SnapshotResponse, exchange: int) -> None:
-        """Take a follower's answer to InstallSnapshot."""
+        """Handle a response to InstallSnapshot."""
         progress = self.progress.get(sender)
         if progress is not None and self.replication.snapshot_response(progress, message, exchange):
             self._commit()
@@ -214,7 +214,7 @@ class Leader:
     # Reads
 
     def read_index(self, read: Read) -> None:
-        """Take a linearizable read. Once confirmed it comes back through the core. Raises BusyError if too many wait."""
+        """Start a linearizable read, which appears in a Ready once confirmed. Raises BusyError if too many are waiting."""
         if len(self._reads) >= self._raft.options.reads_max_count:
             raise BusyError("too many reads wait for their confirmation")
         if self._committed_in_term():
@@ -249,19 +249,19 @@ class Leader:
                 serve_read(raft, read, read.index)
 
     def refuse_reads(self) -> None:
-        """Refuse all reads that wait: the leadership has ended."""
+        """Reject all waiting reads after losing leadership."""
         for read in self._reads:
             refuse_read(self._raft, read)
         self._reads = ReadQueue()
 
-    # Handing over
+    # Leadership transfer
 
     def transfer(self, target: int) -> None:
-        """Begin to hand the leadership to a voter (dissertation, section 3.10).
+        """Start transferring leadership to a voter (dissertation, section 3.10).
 
         Raises:
-            RaftError: the target does not vote in the current configuration.
-            BusyError: a transfer is under way.
+            RaftError: the target is not a voter in the current configuration.
+            BusyError: a transfer is in progress.
         """
         raft = self._raft
         if target == raft.node_id:
@@ -281,13 +281,13 @@ class Leader:
             raft.outbox.tell(self._transferee, TimeoutNow(raft.term, raft.node_id))
 
     def flush(self) -> None:
-        """Send what waits; without followers confirm reads at once."""
+        """Send pending entries. Without followers, reads are confirmed immediately."""
         self.replication.flush()
         self._confirm_reads()
 
 
 def require_leader(role: object, leader: int) -> Leader:
-    """Return the role of a leader. Raises NotLeaderError where the node has another role."""
+    """Return ``role`` if it is a leader, otherwise raise NotLeaderError."""
     if not isinstance(role, Leader):
         raise NotLeaderError(leader)
     return role

@@ -1,4 +1,4 @@
-"""The log: entries behind the last compaction, and how far they are committed, applied, durable (Raft paper, figure 2)."""
+"""The in-memory Raft log, with its committed, applied and durable indexes (Raft paper, figure 2)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _term_of = attrgetter("term")
 
 
 class EntryType(IntEnum):
-    """What an entry is (wire-protocol.md, section 1)."""
+    """The type of a log entry (wire-protocol.md, section 1)."""
 
     NO_OP = 0
     DATA = 1
@@ -35,11 +35,11 @@ _CONFIGURATION: Final = int(EntryType.CONFIGURATION)
 
 
 class RaftLog:
-    """The entries that a node holds in memory. Those given at the start are durable.
+    """The entries since the last compaction. Those passed to the constructor are durable.
 
     Attributes:
-        first_index, last_index: of the entries held; the last is that of the snapshot where there is none behind it.
-        configuration, configuration_index: the latest in the log, committed or not (dissertation, 4.1), and where it stands.
+        first_index, last_index: the range in memory. Without entries, the last index is the snapshot's.
+        configuration, configuration_index: the latest configuration, committed or not (dissertation, 4.1), and its index.
     """
 
     __slots__ = (
@@ -62,11 +62,11 @@ class RaftLog:
 
     def __init__(self, snapshot: SnapshotMeta, entries: Iterable[LogEntry] = ()) -> None:
         self._reset(snapshot)
-        self.durable = snapshot.index  # the index up to which this node's disk holds the log
+        self.durable = snapshot.index  # the highest index on this node's disk
         # The last index of each batch that was handed out and is not yet known to be durable; a truncation lowers them.
         self._pending: dict[int, int] = {}
         self.append(entries)
-        # `handed`: the index up to which entries were handed out to be written.
+        # `handed`: the highest index handed out for writing.
         self.handed = self.durable = self.last_index
 
     def _reset(self, snapshot: SnapshotMeta) -> None:
@@ -75,12 +75,12 @@ class RaftLog:
         self.first_index = snapshot.index + 1
         self._offset_term = snapshot.term
         self._entries: list[LogEntry] = []
-        # The bytes of all entries up to and including each: what lies between two of them is one subtraction.
+        # Cumulative entry sizes, so that the size of a range takes one subtraction.
         self._sizes: list[int] = [0]
         self._configurations: list[tuple[int, Configuration]] = [(snapshot.index, snapshot.configuration)]
         self._see_configurations()
-        # `committed`: the index up to which entries are known to be committed.
-        # `applied`: the index up to which entries were handed to the state machine.
+        # `committed`: the highest index known to be committed.
+        # `applied`: the highest index handed to the state machine.
         self.committed = self.applied = self.handed = snapshot.index
 
     @property
@@ -92,30 +92,31 @@ class RaftLog:
         self.configuration_index, self.configuration = self._configurations[-1]
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration as of an index, which is not compacted yet."""
-        return next(configuration for at, configuration in reversed(self._configurations) if at <= index)
+        """Return the configuration in effect at an index that is not yet compacted."""
+        return next(configuration for pos, configuration in reversed(self._configurations) if pos <= index)
 
     def may_campaign(self, node: int) -> bool:
-        """Whether a node votes in the last committed configuration or a later one.
+        """Return whether a node is a voter in the last committed configuration or a later one.
 
-        A node that is no part of the latest may be the only one that has it, and is then needed until it is committed.
+        A node that the latest configuration removes may be the only one to have that entry, and is then needed until it is
+        committed.
         """
-        for at, configuration in reversed(self._configurations):
+        for pos, configuration in reversed(self._configurations):
             if configuration.votes(node):
                 return True
-            if at <= self.committed:
+            if pos <= self.committed:
                 break
         return False
 
     def term_of(self, index: int) -> int:
-        """Return the term of an entry; `UNKNOWN_TERM` where it is compacted or beyond the end."""
-        at = index - self._offset
-        if 0 < at <= len(self._entries):
-            return self._entries[at - 1].term
-        return self._offset_term if not at else UNKNOWN_TERM
+        """Return the term of an entry, or `UNKNOWN_TERM` if it is compacted or past the end."""
+        pos = index - self._offset
+        if 0 < pos <= len(self._entries):
+            return self._entries[pos - 1].term
+        return self._offset_term if not pos else UNKNOWN_TERM
 
     def bytes_between(self, after: int, last: int) -> int:
-        """Return the size of the entries behind ``after`` up to ``last``, in bytes."""
+        """Return the size in bytes of the entries in the range (``after``, ``last``]."""
         return self._sizes[last - self._offset] - self._sizes[max(after - self._offset, 0)]
 
     def entries(self, first: int, last: int) -> list[LogEntry]:
@@ -124,22 +125,22 @@ class RaftLog:
 
     def last_within(self, first: int, max_bytes: int) -> int:
         """Return the last index such that the entries from ``first`` on fit ``max_bytes``; ``first`` itself always does."""
-        at = first - self._offset
+        pos = first - self._offset
         sizes = self._sizes
-        if sizes[-1] - sizes[at - 1] <= max_bytes:
+        if sizes[-1] - sizes[pos - 1] <= max_bytes:
             return self.last_index
-        return max(self._offset + bisect_right(sizes, sizes[at - 1] + max_bytes, at) - 1, first)
+        return max(self._offset + bisect_right(sizes, sizes[pos - 1] + max_bytes, pos) - 1, first)
 
     def last_index_of_term(self, term: int, below: int) -> int:
-        """Return the last index under ``below`` whose entry has a term; 0 where there is none."""
+        """Return the highest index below ``below`` with the given term, or 0."""
         beyond = min(max(below - self.first_index, 0), len(self._entries))
         index = self._offset + bisect_right(self._entries, term, hi=beyond, key=_term_of)
         return index if self.term_of(index) == term else 0
 
     def first_index_of_term(self, index: int) -> int:
-        """Return the first index held of the term that the entry at ``index`` has, above what is committed."""
-        at = bisect_left(self._entries, self.term_of(index), key=_term_of)
-        return max(self.first_index + at, self.committed + 1)
+        """Return the first uncommitted index in memory that has the same term as the entry at ``index``."""
+        pos = bisect_left(self._entries, self.term_of(index), key=_term_of)
+        return max(self.first_index + pos, self.committed + 1)
 
     def up_to_date(self, last_index: int, last_term: int) -> bool:
         """Whether a candidate's log is at least as up-to-date as this (Raft paper, section 5.4.1)."""
@@ -154,7 +155,7 @@ class RaftLog:
         return self.last_index
 
     def append(self, entries: Iterable[LogEntry]) -> None:
-        """Append entries of any type. At a damaged configuration it stops, and raises MalformedMessageError."""
+        """Append entries of any type. Stops and raises MalformedMessageError at a corrupt configuration entry."""
         for entry in entries:
             configuration = decode_configuration(entry.data) if entry.type == _CONFIGURATION else None
             index = self.add(entry)
@@ -163,11 +164,11 @@ class RaftLog:
                 self._see_configurations()
 
     def merge(self, prev_index: int, entries: Sequence[LogEntry]) -> None:
-        """Take entries that follow a matching one: what is there stays, from the first conflict on all is replaced (figure 2).
+        """Merge entries that follow a matching entry: keep the equal ones, and replace all from the first conflict (figure 2).
 
         Raises:
             ConsistencyError: a committed entry would be replaced.
-            MalformedMessageError: a configuration entry is damaged.
+            MalformedMessageError: a configuration entry is corrupt.
         """
         if prev_index == self.last_index:
             self.append(entries)
@@ -175,7 +176,7 @@ class RaftLog:
         index = prev_index + 1
         skipped = 0
         for entry in entries:
-            # What is compacted is committed, and so the same.
+            # Compacted entries are committed, so they match.
             if index > self._offset and self.term_of(index) != entry.term:
                 break
             index += 1
@@ -186,7 +187,7 @@ class RaftLog:
             self.append(entries[skipped:] if skipped else entries)
 
     def truncate(self, index: int) -> None:
-        """Drop the entries from ``index`` on. Raises ConsistencyError where one of them is committed."""
+        """Drop the entries from ``index`` on. Raises ConsistencyError if one of them is committed."""
         if index <= self.committed:
             raise ConsistencyError(f"entry {index} is committed (up to {self.committed}) and conflicts with the leader's")
         del self._entries[index - self._offset - 1 :]
@@ -207,23 +208,23 @@ class RaftLog:
             self.committed = index
 
     def hand_out(self, number: int) -> tuple[int, tuple[LogEntry, ...]]:
-        """Return what must be written next: its first index, the entries; `made_durable` with the number follows."""
+        """Return the first index and the entries to write next. Call `made_durable` with ``number`` once they are synced."""
         first = self.handed + 1
         entries = tuple(self._entries[first - self._offset - 1 :])
         self.handed = self._pending[number] = self.last_index
         return first, entries
 
     def made_durable(self, number: int) -> None:
-        """Note that the batch of that number is on the disk."""
+        """Record that batch ``number`` is on disk."""
         self.durable = max(self.durable, self._pending.pop(number))
 
     @property
     def can_apply(self) -> bool:
-        """Whether there is something for `take_committed`."""
+        """Whether `take_committed` would return entries."""
         return self.applied < self.committed and self.applied < self.durable
 
     def take_committed(self) -> tuple[int, tuple[LogEntry, ...]]:
-        """Return what the state machine must apply next, its first index first: committed, and durable here."""
+        """Return the first index and the entries to apply next: those that are committed and locally durable."""
         first = self.applied + 1
         last = min(self.committed, self.durable)
         if last < first:
@@ -232,12 +233,12 @@ class RaftLog:
         return first, tuple(self._entries[first - self._offset - 1 : last - self._offset])
 
     def check_applied(self, index: int) -> None:
-        """Make sure that the state machine holds an entry. Raises RaftError where it does not."""
+        """Raise RaftError unless the entry has been applied."""
         if index > self.applied:
             raise RaftError(f"entry {index} is not applied yet (up to {self.applied}), and cannot be compacted")
 
     def compact(self, index: int, keep: int = 0) -> None:
-        """Note a snapshot of ``index``, and drop the entries up to ``keep`` before it. Raises RaftError if it is not applied."""
+        """Record a snapshot at ``index``, and drop all but the last ``keep`` entries it covers. Raises RaftError if unapplied."""
         self.check_applied(index)
         if index <= self.snapshot.index:
             return

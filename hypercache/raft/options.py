@@ -1,4 +1,4 @@
-"""How a Raft group behaves; the same on all of its members."""
+"""Options of a Raft group. All members must use the same values."""
 
 from __future__ import annotations
 
@@ -18,31 +18,32 @@ from hypercache.limits import (
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of the core.
+    """The settings of the Raft core.
 
     Attributes:
-        election_ticks: without a leader for this long, up to twice as long at random, a voter campaigns.
-        heartbeat_ticks: how often a leader shows that it lives to followers that have heard of all commits; others hear each tick.
-        pre_vote: whether a campaign first asks whether it could win (dissertation, section 9.6).
-        check_quorum: whether a leader that hears no majority for `election_ticks` steps down, and followers that hear one vote for
-            no other (dissertation, sections 6.2 and 4.2.3).
-        prompt_commits: whether every follower hears of each commit at once. Else those do that wait for it, for an entry that they
-            proposed or a read, and others with the next entries or heartbeat; that saves two messages in four.
-        spared_max_bytes: entries of up to this size are withheld from followers that no majority needs, until the next tick or
-            `Raft.send_withheld`; 0 for none. They then take many in one message, and with one fsync ("thrifty", as in EPaxos).
-        lease_ticks: how long after a majority was heard a leader answers reads without asking again (dissertation, section 6.4.1);
-            0 for never. Needs `check_quorum`, and ticks that no member's clock stretches by more than
+        election_ticks: a voter campaigns after a random time of one to two times this without a leader.
+        heartbeat_ticks: heartbeat interval for followers that know the commit index. Others get a heartbeat every tick.
+        pre_vote: whether a campaign starts with a pre-vote (dissertation, section 9.6).
+        check_quorum: whether a leader steps down after `election_ticks` without a majority, and followers with a live leader deny
+            votes (dissertation, sections 6.2 and 4.2.3).
+        prompt_commits: whether every follower is sent each commit immediately. Otherwise only those waiting for a proposal or a
+            read are; the others learn of it with the next entries or heartbeat, which halves the message count.
+        spared_max_bytes: up to this many bytes of entries are withheld from followers not needed for a majority, until the next
+            tick or `Raft.send_withheld`; 0 disables this. They then get many entries with one message and one fsync ("thrifty", as
+            in EPaxos).
+        lease_ticks: how long after contact with a majority a leader serves reads without confirmation (dissertation, section
+            6.4.1); 0 disables leases. Requires `check_quorum`, and that no member's ticks are stretched by more than
             ``(election_ticks - 1) / lease_ticks``.
-        append_max_bytes: the size of the entries of one AppendEntries; a larger entry travels alone.
-        inflight_max_count: AppendEntries with entries that a follower has not answered.
-        inflight_max_bytes: the size of their entries.
-        uncommitted_max_bytes: what a leader holds uncommitted before it refuses proposals.
-        catch_up_max_bytes: what a leader keeps of the log behind a snapshot on its way, so that who takes it can go on from there.
-        chunk_bytes: the size of a snapshot's chunks.
-        reads_max_count: linearizable reads that wait for their confirmation.
+        append_max_bytes: maximum size of the entries in one AppendEntries. A larger entry is sent alone.
+        inflight_max_count: maximum number of unacknowledged non-empty AppendEntries per follower.
+        inflight_max_bytes: maximum total size of their entries.
+        uncommitted_max_bytes: size of uncommitted entries above which a leader rejects proposals.
+        catch_up_max_bytes: how much log a leader keeps after a snapshot in transfer, so that the follower can continue from it.
+        chunk_bytes: size of snapshot chunks.
+        reads_max_count: maximum number of linearizable reads waiting for confirmation.
 
     Raises:
-        ConfigurationError: the settings contradict each other.
+        ConfigurationError: the settings are inconsistent.
     """
 
     election_ticks: int = 10

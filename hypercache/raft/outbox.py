@@ -1,4 +1,4 @@
-"""What a node says, and what it may not say yet: promises wait until the disk keeps them."""
+"""Outgoing Raft messages. Those that promise durability are held until the fsync."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 
 class _Held(msgspec.Struct, gc=False):
-    """A message that promises what is not durable yet; `number` is the ready that makes it so, 0 while it is not made."""
+    """A message that waits for an fsync. `number` is the Ready that makes it durable; 0 until that Ready exists."""
 
     outbound: Outbound
     number: int = 0
 
 
 class Outbox:
-    """The messages of one node."""
+    """The outgoing messages of one node."""
 
     __slots__ = ("_held", "_messages", "last_exchange")
 
@@ -31,10 +31,11 @@ class Outbox:
         self._held: list[_Held] = []
 
     def request(self, to: int, message: Message) -> int:
-        """Send what is to be answered; return its exchange."""
+        """Send a request and return its exchange number."""
         self.last_exchange += 1
         outbound = Outbound(to, message, self.last_exchange, False)
-        # A request for votes rests on the candidate's own vote: after a crash it must not campaign in this term with another log.
+        # Hold a vote request until the candidate's own vote is durable: after a crash it must not campaign in the same term with a
+        # different log.
         if type(message) is VoteRequest:
             self._held.append(_Held(outbound))
         else:
@@ -42,19 +43,19 @@ class Outbox:
         return self.last_exchange
 
     def tell(self, to: int, message: Message) -> None:
-        """Send what has no answer."""
+        """Send a one-way message."""
         self._messages.append(Outbound(to, message, 0, False))
 
     def reply(self, to: int, message: Message, exchange: int) -> None:
-        """Answer with what promises nothing that is not durable."""
+        """Send a response that does not depend on unsynced state."""
         self._messages.append(Outbound(to, message, exchange, True))
 
     def promise(self, to: int, message: Message, exchange: int) -> None:
-        """Answer once all that was taken until now is durable."""
+        """Send a response once all current state is durable."""
         self._held.append(_Held(Outbound(to, message, exchange, True)))
 
     def bind(self, number: int) -> None:
-        """Bind what is held to a ready: the newest that is not durable yet; 0 where all is durable, and it may leave."""
+        """Assign the held messages to the newest unsynced Ready. 0 means that all is durable, and releases them."""
         held = self._held
         if not number:
             self._messages += [item.outbound for item in held]
@@ -66,7 +67,7 @@ class Outbox:
             item.number = number
 
     def release(self, number: int) -> bool:
-        """Let leave what was bound to the readies up to one that is now durable; return whether there is any."""
+        """Release the messages held for readies up to ``number``. Return whether there were any."""
         held = self._held
         count = 0
         while count < len(held) and 0 < held[count].number <= number:
@@ -76,7 +77,7 @@ class Outbox:
         return count > 0
 
     def take(self) -> tuple[Outbound, ...]:
-        """Return what may leave now."""
+        """Return and clear the messages that may be sent now."""
         messages = tuple(self._messages)
         self._messages.clear()
         return messages

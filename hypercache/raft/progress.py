@@ -1,4 +1,4 @@
-"""What a leader knows of one follower: how far it has the log, and what is on its way (dissertation, section 10.2.1)."""
+"""A leader's state for one follower: log position and in-flight requests (dissertation, section 10.2.1)."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from hypercache.raft.snapshot import SnapshotMeta
 
 
 class ProgressState(Enum):
-    """How a follower is sent the log."""
+    """The replication mode for a follower."""
 
     PROBE = "probe"
-    """One AppendEntries at a time, to find where the logs agree."""
+    """One AppendEntries at a time, to find where the logs match."""
     REPLICATE = "replicate"
-    """AppendEntries one after another, without waiting for answers."""
+    """Pipelined AppendEntries, without waiting for responses."""
     SNAPSHOT = "snapshot"
-    """What it needs is compacted: chunks of the snapshot, one at a time."""
+    """The needed entries are compacted: snapshot chunks, one at a time."""
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """An AppendEntries on its way."""
+    """An in-flight AppendEntries."""
 
     exchange: int
     prev: int  # its prev_log_index
     last: int  # the index of its last entry; `prev` for a heartbeat
-    size: int  # of its entries, in bytes
+    size: int  # size of its entries in bytes
     tick: int
 
 
 class Progress:
-    """A follower. ``next_index`` is the first entry to send."""
+    """The progress of one follower. ``next_index`` is the first entry to send."""
 
     __slots__ = (
         "_inflight",
@@ -61,43 +61,43 @@ class Progress:
     )
 
     def __init__(self, next_index: int, since: int = 0) -> None:
-        self.match = 0  # the highest index known to be durable there
-        self.arrival = 0  # when it said so, in the order of all followers' answers
+        self.match = 0  # the highest index known to be durable on the follower
+        self.arrival = 0  # rank of that acknowledgement among those of all followers
         self.next = next_index  # the next index to send
         self.state = ProgressState.PROBE
-        self.paused = False  # while probing: whether the probe is on its way; while sending a snapshot: whether a chunk is
-        self.due = True  # whether it must hear something in the next turn: a heartbeat, or the round of a read
-        self.active = True  # whether it was heard since the last check of the quorum
+        self.paused = False  # whether a probe or a snapshot chunk is in flight
+        self.due = True  # whether the next flush must send it something, as a heartbeat or to confirm a read
+        self.active = True  # whether it has responded since the last quorum check
         self.acked_exchange = 0  # the latest request that it answered in this term
-        self.acked_tick = -1  # when that was sent
+        self.acked_tick = -1  # the tick at which that request was sent
         self.awaited = 0  # the highest index whose commit the follower waits for
-        self.commit_sent = 0  # the commit index that it knows once all sent has arrived
-        # The last request before this follower was taken up: answers to older ones were meant for an earlier time.
+        self.commit_sent = 0  # the commit index that it will know once all messages arrive
+        # The last exchange before this object was created. Responses to that and earlier requests are stale.
         self.since = since
-        self.snapshot = SnapshotMeta()  # the snapshot that it is sent
-        # `offset`: the next chunk's place in it, in bytes.
-        # `chunk_end`: where the chunk on its way ends.
-        # `chunk_exchange`: its number; 0 where none is on its way.
+        self.snapshot = SnapshotMeta()  # the snapshot being sent
+        # `offset`: start of the next chunk, in bytes.
+        # `chunk_end`: end of the chunk in flight.
+        # `chunk_exchange`: its exchange number; 0 if none is in flight.
         # `chunk_tick`: when it was sent.
         self.offset = self.chunk_end = self.chunk_exchange = self.chunk_tick = 0
-        self.chunk_last = False  # whether that is the last one
+        self.chunk_last = False  # whether that is the last chunk
         self._requests: deque[Request] = deque()
-        # Those that carry entries, apart: their place is free once the follower holds them, whichever answer says so.
+        # The requests with entries. Their window space is freed by any response that acknowledges those entries.
         self._inflight: deque[Request] = deque()
         self._inflight_bytes = 0
-        # Requests that were given up and whose answers may still come: one that says nothing but its order must not be taken for
-        # that of a later request.
+        # Abandoned requests whose responses may still arrive. A response without an exchange number is matched by order, and must
+        # not be attributed to a later request.
         self._unmatched = 0
 
     def probe(self, next_index: int) -> None:
-        """Go back to one AppendEntries at a time."""
+        """Switch to probing."""
         self.state = ProgressState.PROBE
         self.next = max(next_index, self.match + 1)
         self.paused = False
         self._forget()
 
     def send_snapshot(self, snapshot: SnapshotMeta) -> None:
-        """Begin with a snapshot."""
+        """Start sending a snapshot."""
         self.state = ProgressState.SNAPSHOT
         self.snapshot = snapshot
         self.offset = self.chunk_exchange = 0
@@ -105,7 +105,7 @@ class Progress:
         self._forget()
 
     def lost(self) -> None:
-        """Note that nothing that is on its way will be answered: begin again where the follower surely stands."""
+        """Drop all in-flight requests and restart from the follower's last known position."""
         if self.state is ProgressState.SNAPSHOT:
             self.paused = False
             self.chunk_exchange = 0
@@ -115,11 +115,11 @@ class Progress:
         self._unmatched = 0
 
     def window_open(self, max_count: int, max_bytes: int) -> bool:
-        """Whether one more AppendEntries may be sent before an answer; a window of bytes may be overrun by the last."""
+        """Return whether the window allows another AppendEntries. The last one may exceed the byte limit."""
         return len(self._inflight) < max_count and self._inflight_bytes < max_bytes
 
     def sent(self, request: Request) -> None:
-        """Note an AppendEntries."""
+        """Record a sent AppendEntries."""
         self._requests.append(request)
         if request.size:
             self._inflight.append(request)
@@ -129,7 +129,7 @@ class Progress:
             self._unmatched += 1
 
     def answered(self, exchange: int) -> Request | None:
-        """Return the request that an answer belongs to, and forget earlier ones, whose answers add nothing. 0 takes the oldest."""
+        """Return the request for a response, and drop earlier ones, which it supersedes. Exchange 0 means the oldest."""
         requests = self._requests
         if not exchange and self._unmatched:
             self._unmatched -= 1
@@ -143,7 +143,7 @@ class Progress:
         return None
 
     def matched(self, index: int) -> bool:
-        """Note that the follower holds the log up to ``index``; return whether that is news."""
+        """Record that the follower has the log up to ``index``. Return whether `match` advanced."""
         inflight = self._inflight
         while inflight and inflight[0].last <= index:
             self._inflight_bytes -= inflight.popleft().size
@@ -155,7 +155,7 @@ class Progress:
         return True
 
     def replicate(self) -> None:
-        """Go on without waiting for answers, from behind what matches."""
+        """Switch to pipelined replication, starting after `match`."""
         self.state = ProgressState.REPLICATE
         self.next = self.match + 1
         self.paused = False

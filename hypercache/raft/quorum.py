@@ -1,4 +1,4 @@
-"""Majorities of one configuration and of two at once (Raft paper, section 6; dissertation, section 4.3)."""
+"""Majority calculations for simple and joint configurations (Raft paper, section 6; dissertation, section 4.3)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ UNBOUNDED: Final = (1 << 64) - 1
 
 
 class VoteResult(Enum):
-    """How an election stands."""
+    """The state of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -25,7 +25,7 @@ def majority(size: int) -> int:
 
 
 def majority_value(values: Sequence[int]) -> int:
-    """Return the largest number that a majority of the values has reached; unbounded where there are no values."""
+    """Return the largest number that a majority of the values has reached, or `UNBOUNDED` if there are none."""
     size = len(values)
     if not size:
         return UNBOUNDED
@@ -42,7 +42,7 @@ def joint_value(voters: Collection[int], outgoing: Collection[int], values: Mapp
 
 
 def vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Return how an election among ``voters`` stands; won where there are none."""
+    """Return the state of an election among ``voters``. It is won if there are none."""
     needed = majority(len(voters)) if voters else 0
     granted = sum(1 for node in voters if votes.get(node) is True)
     refused = sum(1 for node in voters if votes.get(node) is False)
@@ -54,7 +54,7 @@ def vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResul
 
 
 def joint_vote_result(voters: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Return how an election stands that needs a majority of the voters and one of the outgoing voters."""
+    """Return the state of an election that needs majorities of both the voters and the outgoing voters."""
     results = {vote_result(voters, votes), vote_result(outgoing, votes)}
     if VoteResult.LOST in results:
         return VoteResult.LOST

@@ -20,22 +20,22 @@ NOT_LEADER: Final = ErrorCode.NOT_LEADER & 0xFF
 
 
 class Read(msgspec.Struct, frozen=True, gc=False):
-    """A read that waits."""
+    """A pending read."""
 
-    context: int  # what the reader called it
-    reader: int  # the node that asked; 0 for this one
-    exchange: int  # that node's request
+    context: int  # the reader's id for it
+    reader: int  # the requesting node; 0 for this one
+    exchange: int  # the exchange number of its request
     index: int = 0  # the commit index when its round began
-    barrier: int = 0  # the last request sent before that: only answers to later ones confirm it
+    barrier: int = 0  # the last request sent before that; only responses to later ones confirm it
 
 
 class ReadQueue:
-    """The reads of one leader, in the order in which they came."""
+    """A leader's pending reads, in arrival order."""
 
     __slots__ = ("_early", "_rounds")
 
     def __init__(self) -> None:
-        # Those that came before the leader had committed an entry of its term, which alone tells it the true commit index.
+        # Reads that arrived before the leader committed an entry of its term, and thus learned the true commit index.
         self._early: list[Read] = []
         self._rounds: deque[Read] = deque()
 
@@ -51,7 +51,7 @@ class ReadQueue:
         self._early.append(read)
 
     def start(self, read: Read, index: int, barrier: int) -> None:
-        """Begin a read's round."""
+        """Start a read's confirmation round."""
         self._rounds.append(Read(read.context, read.reader, read.exchange, index, barrier))
 
     def take_early(self) -> list[Read]:
@@ -65,7 +65,7 @@ class ReadQueue:
         return self._rounds[0].barrier if self._rounds else None
 
     def confirmed(self, acked: int) -> list[Read]:
-        """Return the reads whose round a majority answered. It has answered a request of at least the number ``acked``."""
+        """Return the reads that are confirmed now that a majority has answered a request numbered at least ``acked``."""
         done = []
         rounds = self._rounds
         while rounds and rounds[0].barrier < acked:
@@ -85,7 +85,7 @@ def serve_read(raft: Raft, read: Read, index: int) -> None:
 
 
 def refuse_read(raft: Raft, read: Read) -> None:
-    """Let a reader ask again."""
+    """Reject a read, so that the reader retries."""
     if read.reader:
         raft.outbox.reply(read.reader, ReadIndexResponse(Status.ERROR, NOT_LEADER, read.context, 0), read.exchange)
     else:

@@ -1,15 +1,15 @@
-"""What the core hands out: what must be written, what may be sent, what is to be applied; and in which order.
+"""The output of the Raft core: what to write, send and apply, and in which order.
 
-The driver's turn, and what each step waits for:
+The driver's loop:
 
 1. ``ready = raft.ready()``
-2. send ``ready.messages``; apply ``ready.committed``: both are safe at once. What is committed here is on this node's disk already.
-3. where ``ready.must_sync``: write ``chunks``, ``snapshot``, ``hard_state`` and ``entries``, in this order, and make them durable;
-   load the snapshot into the state machine. Meanwhile the core may be stepped and further readies taken.
+2. Send ``ready.messages`` and apply ``ready.committed``. Both are safe immediately; committed entries are already on disk.
+3. If ``ready.must_sync``: write ``chunks``, ``snapshot``, ``hard_state`` and ``entries`` in this order, sync them, and load the
+snapshot into the state machine. Meanwhile the core may be stepped and further readies taken.
 4. ``raft.advance(ready)``, in the order of the readies.
 
-Messages that promise durability (a vote, the request for votes that rests on the candidate's own, a success) are not in a Ready
-before what they promise was advanced: the core holds them, so that a driver cannot send them too early.
+Messages that depend on durable state (votes, vote requests, successful responses) appear in a Ready only after that state was
+advanced. The core holds them back, so a driver cannot send them too early.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from hypercache.wire.schema import Message
 
 
 class HardState(msgspec.Struct, frozen=True):
-    """What a node must find again after a restart (Raft paper, figure 2: persistent state)."""
+    """The state that must survive a restart (Raft paper, figure 2: persistent state)."""
 
     term: int = 0
-    vote: int = 0  # whom it voted for in that term; 0 for nobody
-    commit: int = 0  # a hint: the commit index last known. It alone needs no fsync.
+    vote: int = 0  # the node voted for in that term; 0 for none
+    commit: int = 0  # a hint: the last known commit index. A change of this alone needs no fsync.
 
 
 class Outbound(msgspec.Struct, frozen=True, gc=False):
@@ -34,31 +34,31 @@ class Outbound(msgspec.Struct, frozen=True, gc=False):
 
     to: int
     message: Message
-    exchange: int  # which request this is, or answers. The driver hands an answer to `Raft.step` with the exchange of its request.
+    exchange: int  # number of this request, or of the one it answers. The driver passes it to `Raft.step` with the response.
     reply: bool
 
 
 class ReadState(msgspec.Struct, frozen=True, gc=False):
     """A linearizable read that may be served."""
 
-    context: int  # what the reader called it
-    index: int  # it is served from a state machine that has applied this; 0 where it was refused and must be asked again
+    context: int  # the reader's id for it
+    index: int  # serve it once this index is applied; 0 if it was rejected and must be retried
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """One turn's work (see the module's text)."""
+    """One batch of work for the driver (see the module docstring)."""
 
-    number: int = 0  # counts the readies that must be synced; 0 for one that needs no fsync, whose `advance` does nothing
-    hard_state: HardState | None = None  # where it changed
-    chunks: tuple[Chunk, ...] = ()  # pieces of a snapshot on its way in
-    snapshot: SnapshotMeta | None = None  # a snapshot that is whole with `chunks`: it replaces log and state machine
-    first_index: int = 0  # the index of the first of `entries`; what the log holds from there on is replaced
-    entries: tuple[LogEntry, ...] = ()  # what the log must hold
-    messages: tuple[Outbound, ...] = ()  # what may leave now
+    number: int = 0  # sequence number of readies that must be synced; 0 if no fsync is needed and `advance` does nothing
+    hard_state: HardState | None = None  # set if it changed
+    chunks: tuple[Chunk, ...] = ()  # chunks of an incoming snapshot
+    snapshot: SnapshotMeta | None = None  # set if `chunks` complete a snapshot, which replaces log and state machine
+    first_index: int = 0  # the index of the first of `entries`; the log is replaced from there on
+    entries: tuple[LogEntry, ...] = ()  # entries to write
+    messages: tuple[Outbound, ...] = ()  # messages to send now
     committed_index: int = 0  # the index of the first of `committed`
-    committed: tuple[LogEntry, ...] = ()  # what the state machine applies before the next `ready`
+    committed: tuple[LogEntry, ...] = ()  # entries to apply before the next `ready`
     reads: tuple[ReadState, ...] = ()  # reads that may be served, once their index is applied
-    answers: tuple[ProposeResponse, ...] = ()  # where the leader put forwarded proposals, or why not
+    answers: tuple[ProposeResponse, ...] = ()  # the leader's responses to forwarded proposals
 
     @property
     def must_sync(self) -> bool:

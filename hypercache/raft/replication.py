@@ -1,4 +1,4 @@
-"""What a leader sends its followers, and what their answers teach it (Raft paper, section 5.3; dissertation, section 10.2.1)."""
+"""Log replication from the leader to its followers (Raft paper, section 5.3; dissertation, section 10.2.1)."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ _SNAPSHOT: Final = ProgressState.SNAPSHOT
 
 
 class Replication:
-    """The followers of one leader."""
+    """Replicates one leader's log to its followers."""
 
     __slots__ = ("_answers", "_race", "_raft", "progress", "tick", "withheld")
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self.progress: dict[int, Progress] = {}  # by id, without the leader itself
-        self.tick = 0  # the leader's count of ticks
+        self.tick = 0  # the leader's tick count
         self.withheld: list[Progress] = []  # the followers from whom the last `flush` has withheld entries
-        # The entry that all are sent at once, and how many answers have brought news.
+        # The index of the entry sent to all followers at once (see `race`), and the number of responses that advanced a `match`.
         self._race = self._answers = 0
 
     def follow(self, members: Iterable[int], next_index: int) -> None:
-        """Send the log to these nodes and to nobody else."""
+        """Set the nodes to replicate to."""
         raft = self._raft
         progress = self.progress
         since = raft.outbox.last_exchange
@@ -46,27 +46,28 @@ class Replication:
         }
 
     def heartbeat(self) -> None:
-        """Let every follower hear something in this turn.
+        """Make the next flush send every follower a message.
 
-        Its answer tells what was lost: it refuses what does not follow the log that it has, or says that all before has arrived.
+        The response reveals losses: the follower either rejects a request that does not follow its log, or confirms everything
+        before it.
         """
         for progress in self.progress.values():
             progress.due = True
 
     def tell_commits(self) -> None:
-        """Let those followers hear something in this turn that have not heard of all commits."""
+        """Make the next flush send a message to the followers that do not know the commit index."""
         committed = self._raft.log.committed
         for progress in self.progress.values():
             if progress.state is _REPLICATE and progress.commit_sent < min(committed, progress.next - 1):
                 progress.due = True
 
     def await_commit(self, index: int) -> None:
-        """Have every follower hear at once when an entry is committed."""
+        """Notify every follower immediately once ``index`` is committed."""
         for progress in self.progress.values():
             progress.awaited = max(progress.awaited, index)
 
     def flush(self) -> None:
-        """Send each follower what it lacks, unless that may wait."""
+        """Send each follower its missing entries, unless they may be withheld."""
         self.withheld = []
         last = self._raft.log.last_index
         for node, progress in self.progress.items():
@@ -82,28 +83,28 @@ class Replication:
                 self._send_chunk(node, progress)
 
     def send_withheld(self) -> None:
-        """Let the followers hear in this turn what was withheld from them."""
+        """Make the next flush send the withheld entries."""
         for progress in self.withheld:
             progress.due = True
 
     def race(self) -> None:
-        """Send the next entry to all at once: who answers first is the one that is needed from then on."""
+        """Send the next entry to all followers. The fastest to respond form the majority from then on."""
         self._race = self._raft.log.last_index + 1
 
     def _is_spared(self, node: int, progress: Progress) -> bool:
-        """Say whether entries may wait: the follower itself waits for none, and enough voters are ahead of it to commit them."""
+        """Return whether entries may be withheld: the follower waits for none, and enough voters are ahead of it to commit them."""
         raft = self._raft
-        log, most = raft.log, raft.options.spared_max_bytes
-        if not most or progress.due or progress.awaited > progress.commit_sent:
+        log, max_bytes = raft.log, raft.options.spared_max_bytes
+        if not max_bytes or progress.due or progress.awaited > progress.commit_sent:
             return False
         last, configuration = log.last_index, log.configuration
-        if progress.next < log.first_index or configuration.joint or log.bytes_between(progress.next - 1, last) > most:
+        if progress.next < log.first_index or configuration.joint or log.bytes_between(progress.next - 1, last) > max_bytes:
             return False
         if node not in configuration.voters:
             return True
         if progress.next <= self._race <= last:
             return False
-        # Of two that hold as much the one is ahead that said so first. One that stalls falls behind, and so is replaced.
+        # With equal `match`, the follower that acknowledged first is ahead. One that stalls falls behind and is replaced.
         rank, ahead = (progress.match, -progress.arrival, node), 0
         for voter in configuration.voters:
             other = self.progress.get(voter)
@@ -126,12 +127,12 @@ class Replication:
                 self._append(node, progress, 0)
 
     def _probe(self, node: int, progress: Progress) -> None:
-        # Entries go once: while their answer is awaited, a heartbeat that asks the same is enough, and costs a dead peer nothing.
+        # Send entries only once. Until the response, an empty probe at the same index suffices and is cheap for a dead peer.
         if self._append(node, progress, 0 if progress.paused else self._raft.options.append_max_bytes):
             progress.paused = True
 
     def _append(self, node: int, progress: Progress, max_bytes: int) -> bool:
-        """Send entries from the follower's next index on, or with ``max_bytes`` 0 none; return whether the log is still there."""
+        """Send entries from the follower's next index, or none if ``max_bytes`` is 0. Return False if they are compacted."""
         raft = self._raft
         log = raft.log
         prev = progress.next - 1
@@ -161,11 +162,11 @@ class Replication:
                 return
         chunk = raft.snapshots.read(progress.snapshot.index, progress.offset, raft.options.chunk_bytes)
         if chunk is None and (progress.offset or progress.snapshot.index != raft.log.snapshot.index):
-            # It is gone: the newest took its place. As long as it can be read it goes on, or one that is made often never arrives.
+            # Switch to the newest snapshot only when the old one is gone. Otherwise frequent snapshots would never finish sending.
             progress.send_snapshot(raft.log.snapshot)
             chunk = raft.snapshots.read(progress.snapshot.index, 0, raft.options.chunk_bytes)
         if chunk is None:
-            # There is none yet: the next heartbeat looks again.
+            # No snapshot is readable yet: retry at the next heartbeat.
             progress.paused = True
             self._show_life(node, progress)
             return
@@ -180,23 +181,23 @@ class Replication:
         progress.paused = True
 
     def _show_life(self, node: int, progress: Progress) -> None:
-        """Send an AppendEntries that every log agrees with."""
+        """Send an empty AppendEntries that matches any log, as a heartbeat."""
         raft = self._raft
         exchange = raft.outbox.request(node, AppendEntries(raft.term, raft.node_id, 0, 0, 0, ()))
         progress.sent(Request(exchange, 0, 0, 0, self.tick))
         progress.due = False
 
     def lost(self, node: int) -> None:
-        """Note that the link to a follower dropped, with all that was on its way."""
+        """Handle the loss of a follower's link and of all in-flight requests."""
         progress = self.progress.get(node)
         if progress is not None:
             progress.lost()
 
     def needed(self, index: int) -> int:
-        """Return up to where the log may be dropped although a snapshot of ``index`` exists.
+        """Return the index up to which the log may be dropped, given a snapshot at ``index``.
 
-        Who is being sent an older snapshot needs what follows it, or it would have to be sent the next one, and so on for ever.
-        Entries that are withheld are needed, too.
+        A follower that is receiving an older snapshot needs the entries after it; otherwise it would need the next snapshot, and so
+        on for ever. Withheld entries are needed too.
         """
         for progress in self.withheld:
             index = min(index, progress.next - 1)
@@ -207,13 +208,13 @@ class Replication:
         return index
 
     def append_response(self, progress: Progress, message: AppendResponse, exchange: int) -> bool:
-        """Take an answer; return whether the follower is now known to hold more."""
+        """Handle a response to AppendEntries. Return whether the follower's `match` advanced."""
         progress.active = True
-        # An answer to what was sent in an earlier life of this node, or to the follower as it was before it was removed, is none.
+        # Ignore responses to requests from before this node restarted, or before the follower was removed and re-added.
         if exchange and not progress.since < exchange <= self._raft.outbox.last_exchange:
             return False
         request = progress.answered(exchange)
-        # A refusal without a place is that of a request of an older term: it does not show that this term's leader was heard.
+        # A rejection without an index is for a request of an older term, so it does not confirm this term's leadership.
         if message.success or message.conflict_index:
             if request is not None:
                 exchange = request.exchange
@@ -231,15 +232,15 @@ class Replication:
             index = request.last
         elif index > log.last_index or log.term_of(index) not in (message.conflict_term, UNKNOWN_TERM):
             return False
-        news = progress.matched(index)
-        if news:
+        advanced = progress.matched(index)
+        if advanced:
             progress.arrival = self._answers = self._answers + 1
         if progress.state is _PROBE or (progress.state is _SNAPSHOT and progress.match >= log.first_index - 1):
             progress.replicate()
-        return news
+        return advanced
 
     def _back_off(self, progress: Progress, message: AppendResponse, request: Request) -> None:
-        """Find where the logs may agree, a term a round (dissertation, section 3.5)."""
+        """Move `next` back, skipping one conflicting term per round trip (dissertation, section 3.5)."""
         prev = request.prev
         if prev <= progress.match or (progress.state is _PROBE and prev != progress.next - 1):
             return
@@ -251,7 +252,7 @@ class Replication:
         progress.probe(max(1, min(next_index or prev, prev)))
 
     def snapshot_response(self, progress: Progress, message: SnapshotResponse, exchange: int) -> bool:
-        """Take an answer to a chunk; return whether the follower is now known to hold more."""
+        """Handle a response to a snapshot chunk. Return whether the follower's `match` advanced."""
         progress.active = True
         chunk = progress.chunk_exchange
         if progress.state is not _SNAPSHOT or not chunk or exchange not in (0, chunk):
@@ -260,10 +261,10 @@ class Replication:
         if message.success or offset:
             progress.acked_exchange = max(progress.acked_exchange, chunk)
         if offset == HAVE_ALL or (message.success and progress.chunk_last and offset >= progress.chunk_end):
-            news = progress.matched(progress.snapshot.index)
+            advanced = progress.matched(progress.snapshot.index)
             progress.probe(progress.snapshot.index + 1)
-            return news
-        # A follower that wants just what it refused finds it damaged: it is sent again, but not at once.
+            return advanced
+        # A follower that asks for the same chunk again found it corrupt: resend it, but not immediately.
         if offset != progress.offset:
             progress.paused = False
             progress.chunk_exchange = 0

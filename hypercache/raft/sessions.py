@@ -1,9 +1,9 @@
-"""Exactly-once application: what each client was answered, as part of the state machine (dissertation, section 6.3).
+"""Client sessions for exactly-once application, as part of the state machine (dissertation, section 6.3).
 
-A proposal carries its client, its sequence and the client's lowest sequence that is still unanswered. A client is a node; each
-start of it has sequences of its own, above those of its starts before (`sequence_of`), so that its first proposal trims all older
-ones. The table changes by apply alone, and so is the same on every member. It belongs into the snapshot (`encode`). Apply refuses
-proposals of nodes that are no members before it looks here: of those it knows nothing any more.
+A proposal carries its client id, its sequence number and the client's lowest unanswered sequence number. A client is a node. Each
+restart uses higher sequence numbers than all earlier runs (`sequence_of`), so its first proposal trims their responses. The table
+changes only when entries are applied, so it is equal on all members, and it is part of the snapshot (`encode`). Proposals of
+non-members must be rejected before this table is consulted, because their sessions are gone.
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ _BOOT_BITS: Final = 24
 
 
 def sequence_of(boot: int, counter: int) -> int:
-    """Return the sequence of a start's ``counter``-th proposal. Raises RaftError if ``boot`` >= 2**24 or ``counter`` >= 2**40."""
+    """Return the sequence number of a boot's ``counter``-th proposal. Raises RaftError if boot >= 2**24 or counter >= 2**40."""
     if not (0 <= boot < 1 << _BOOT_BITS and 0 <= counter < 1 << _COUNTER_BITS):
         raise RaftError(f"boot {boot} or proposal {counter} exceeds what a sequence can name")
     return boot << _COUNTER_BITS | counter
 
 
 def proposal_of(data: bytes) -> Propose:
-    """Return the proposal that an entry of type 1 holds. Raises MalformedMessageError where it holds none."""
+    """Decode the proposal in an entry of type 1. Raises MalformedMessageError if it is invalid."""
     return Propose.decode_payload(data)
 
 
 class Verdict(Enum):
-    """What apply does with a proposal."""
+    """How to treat a committed proposal."""
 
     NEW = "new"
-    """Apply it, then `Sessions.answered`."""
+    """Apply it, then call `Sessions.answered`."""
     ANSWERED = "answered"
-    """It was applied before: give the same answer."""
+    """It is a duplicate: return the cached response."""
     STALE = "stale"
-    """Its client has its answer, or is gone: nothing is applied, nobody waits."""
+    """Its client already has the response, or is gone: ignore it."""
 
 
 class _Session(msgspec.Struct, array_like=True):
@@ -54,7 +54,7 @@ class _Session(msgspec.Struct, array_like=True):
 
 
 class Sessions:
-    """The answers that clients may still ask for again. Beyond the limit a client's oldest go, and count as stale."""
+    """Cached responses per client. Above the limit a client's oldest are dropped, and their proposals count as stale."""
 
     __slots__ = ("_answers_max_count", "_sessions")
 
@@ -66,7 +66,7 @@ class Sessions:
         return sum(len(session.answers) for session in self._sessions.values())
 
     def judge(self, proposal: Propose) -> tuple[Verdict, bytes]:
-        """Return what apply does with a proposal, and its earlier answer. Drops answers not awaited. Client 0 is always new."""
+        """Return a proposal's verdict and any cached response, and trim the session. Client 0 is always new."""
         if not proposal.client_id:
             return Verdict.NEW, b""
         session = self._sessions.get(proposal.client_id)
@@ -82,7 +82,7 @@ class Sessions:
         return (Verdict.NEW, b"") if answer is None else (Verdict.ANSWERED, answer)
 
     def answered(self, proposal: Propose, answer: bytes) -> None:
-        """Remember what a new proposal was answered."""
+        """Cache the response to a new proposal."""
         if not proposal.client_id:
             return
         session = self._sessions[proposal.client_id]
@@ -93,19 +93,19 @@ class Sessions:
             session.lowest = oldest + 1
 
     def forget(self, clients: Iterable[int]) -> None:
-        """Drop the sessions of members that were removed: a committed change, applied by all at the same place."""
+        """Drop the sessions of removed members. All nodes must call this at the same log index."""
         for client in clients:
             self._sessions.pop(client, None)
 
     def encode(self) -> bytes:
-        """Return the table for a snapshot: u32 length, msgpack; the same table gives the same bytes."""
+        """Encode the table deterministically for a snapshot: u32 length, then msgpack."""
         rows = [(client, session.lowest, sorted(session.answers.items())) for client, session in sorted(self._sessions.items())]
         encoded = msgspec.msgpack.encode(rows)
         return struct.pack(">I", len(encoded)) + encoded
 
     @classmethod
     def decode(cls, data: bytes, answers_max_count: int = RAFT_SESSION_ANSWERS_MAX_COUNT) -> tuple[Sessions, int]:
-        """Return the table that a snapshot holds, and where it ends. Raises MalformedMessageError where the bytes are damaged."""
+        """Decode a snapshot's table, and return it and its end offset. Raises MalformedMessageError if it is corrupt."""
         try:
             (length,) = struct.unpack_from(">I", data)
             rows = msgspec.msgpack.decode(data[4 : 4 + length], type=list[tuple[int, int, list[tuple[int, bytes]]]])

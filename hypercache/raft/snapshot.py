@@ -1,7 +1,7 @@
-"""Snapshots: what names one, the stream that carries it, and how its chunks are put together (Raft paper, figure 13).
+"""Snapshot metadata, stream format and chunk sequencing (Raft paper, figure 13).
 
-InstallSnapshot has no field for the configuration, so the stream begins with it: u32 length, msgpack; then come the state
-machine's bytes.
+InstallSnapshot has no field for the configuration, so the stream starts with it (u32 length, msgpack), followed by the state
+machine's data.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """What a snapshot stands for."""
+    """A snapshot's position in the log."""
 
-    index: int = 0  # the last entry that it covers; 0 for the empty beginning
+    index: int = 0  # the last entry that it covers; 0 for the initial, empty snapshot
     term: int = 0
     configuration: Configuration = Configuration()  # the latest configuration as of that entry
 
 
 class SnapshotReader(Protocol):
-    """Where a leader gets the chunks that it sends; the driver's, for the core knows no files."""
+    """Source of the snapshot chunks that a leader sends. The driver provides it, because the core does no I/O."""
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, bool] | None:
         """Return up to ``max_bytes`` of a snapshot from ``offset`` on, and whether they are the last; None if there are none."""
@@ -45,13 +45,13 @@ class NoSnapshots:
 
 
 def snapshot_header(configuration: Configuration) -> bytes:
-    """Return how a snapshot's stream begins; the state machine's bytes follow."""
+    """Return the header of a snapshot stream, which the state machine's data follows."""
     encoded = configuration.encode()
     return _LENGTH.pack(len(encoded)) + encoded
 
 
 def split_stream(data: bytes) -> tuple[Configuration, int]:
-    """Return a stream's configuration and where the state machine's bytes begin. Raises MalformedMessageError if it is cut off."""
+    """Return a stream's configuration and the offset of the data after it. Raises MalformedMessageError if truncated."""
     if len(data) < _LENGTH.size:
         raise MalformedMessageError("a snapshot's first chunk holds no header")
     (length,) = _LENGTH.unpack_from(data)
@@ -62,17 +62,17 @@ def split_stream(data: bytes) -> tuple[Configuration, int]:
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """A piece of a snapshot that a follower must write; offset 0 begins the file anew."""
+    """A snapshot chunk that a follower must write. Offset 0 starts a new file."""
 
     index: int  # the snapshot's last entry
     term: int
-    offset: int  # where in the stream, in bytes
+    offset: int  # stream offset in bytes
     data: bytes
-    done: bool  # whether it is the last piece
+    done: bool  # whether it is the last chunk
 
 
 class Assembly:
-    """A snapshot on its way in: only its place is held, never its bytes."""
+    """Tracks the position in an incoming snapshot, without holding its data."""
 
     __slots__ = ("_key", "configuration", "next_offset")
 
@@ -82,10 +82,10 @@ class Assembly:
         self.configuration = Configuration()  # from the header
 
     def take(self, key: tuple[int, int, int, int], offset: int, data: bytes) -> bool:
-        """Return whether a chunk is the next one, and count it as taken then.
+        """Accept a chunk and return True if it is the next one.
 
-        ``key`` is sender, term, and the snapshot's index and term, so that chunks of two leaders never mix. Raises
-        MalformedMessageError if the first chunk has a damaged header.
+        ``key`` is the sender, its term, and the snapshot's index and term, so that chunks of two leaders never mix. Raises
+        MalformedMessageError if the first chunk has a corrupt header.
         """
         if key != self._key:
             self._key, self.next_offset = key, 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 if "--cluster" in sys.argv:
-    import hypercache.testing.few_slots  # noqa: F401 - before all that counts slots, in each process that makes runs
+    import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count, in every worker process
 
 from hypercache.testing.command import main
 from hypercache.testing.sim.seeds import be_quiet

@@ -1,4 +1,4 @@
-"""What ``python -m hypercache.testing`` does: it runs simulations, or one again."""
+"""Command line of ``python -m hypercache.testing``: runs many simulations, or replays one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run what the arguments say; return the exit code."""
+    """Run the command and return its exit code."""
     given = _parser().parse_args(arguments)
     run, seconds = _KINDS[given.kind]
     seconds = seconds if given.seconds is None else given.seconds

@@ -1,7 +1,6 @@
-"""Has the nodes of this process divide the keys into few slots, so that a simulated cluster costs little.
+"""Reduces the slot count in this process, to make simulated clusters cheap.
 
-What a node does now and then for all slots is most of what it does where there are hardly any keys. It must be imported before
-anything that counts slots.
+With few keys, most of a node's work is periodic passes over all slots. Import this before any module that reads the slot count.
 """
 
 from __future__ import annotations

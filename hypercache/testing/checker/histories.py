@@ -1,4 +1,4 @@
-"""What clients asked and were answered: the record that a checker judges (`hypercache.testing.checker.linearizability`)."""
+"""Operation histories, the input of the checker (`hypercache.testing.checker.linearizability`)."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 Call: TypeAlias = tuple[Any, ...]
-"""What is asked of one key: a name, then hashable arguments, as `RegisterModel` and other models read them."""
+"""A call on one key: a name followed by hashable arguments, as interpreted by a model such as `RegisterModel`."""
 
 NEVER: Final = 1 << 62
-"""The place of an event that did not come."""
+"""The position of an event that never happened."""
 
 
 class Outcome(IntEnum):
-    """What the client knows of its operation."""
+    """What the client knows about its operation."""
 
     OK = 1
-    """It was answered: it took effect once, between asking and answer."""
+    """It took effect exactly once, between invocation and response."""
     FAILED = 2
-    """It certainly took no effect, and never will."""
+    """It certainly had no effect, and never will."""
     UNKNOWN = 3
-    """It may have taken effect, may yet at any later time, or never; at most once."""
+    """It takes effect at most once, at any time after its invocation."""
 
 
 class Operation(msgspec.Struct, frozen=True):
     """One operation of a client."""
 
-    client: int  # who asked; one client has one operation under way
-    key: Hashable  # what it was about; operations on different keys are judged apart
+    client: int  # each client has at most one operation in progress
+    key: Hashable  # operations on different keys are checked independently
     call: Call
-    outcome: Outcome  # what is known of it
-    result: Any  # the answer; None where there was none
-    start: int  # the place of the asking among all events of the history
-    end: int  # the place of the answer; `NEVER` where it is not known whether it took effect
-    started: float = 0.0  # when it was asked, in the seconds of the recorder's clock
-    ended: float = inf  # when the answer came; infinity where there was none
+    outcome: Outcome
+    result: Any  # the response; None if there was none
+    start: int  # position of the invocation among all events
+    end: int  # position of the response; `NEVER` if the outcome is unknown
+    started: float = 0.0  # invocation time in seconds, on the recorder's clock
+    ended: float = inf  # response time; infinity if there was none
 
     def __str__(self) -> str:
         name, *arguments = self.call
@@ -51,7 +51,7 @@ class Operation(msgspec.Struct, frozen=True):
 class History:
     """Records operations as they happen.
 
-    The order of the calls is the order of the events, also where the clock stands still; so all clients record in one thread.
+    Events are ordered by the order of the calls, even if the clock stands still, so all clients must record from one thread.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -64,21 +64,21 @@ class History:
         return len(self._begun)
 
     def begin(self, client: int, key: Hashable, call: Call) -> int:
-        """Note that a client asks; return the operation's number, to be given with its end."""
+        """Record an invocation, and return the operation number with which to record its outcome."""
         self._begun.append((client, key, call, self._events, self._now()))
         self._events += 1
         return len(self._begun) - 1
 
     def ok(self, number: int, result: Any) -> None:
-        """Note an answer."""
+        """Record a response."""
         self._end(number, Outcome.OK, result)
 
     def failed(self, number: int) -> None:
-        """Note that an operation certainly takes no effect."""
+        """Record that an operation certainly had no effect."""
         self._end(number, Outcome.FAILED, None)
 
     def unknown(self, number: int) -> None:
-        """Note that nothing will be heard of an operation; one that is never ended counts the same."""
+        """Record that an operation's outcome is unknown. This is also the default for one that never ends."""
         self._end(number, Outcome.UNKNOWN, None)
 
     def _end(self, number: int, outcome: Outcome, result: Any) -> None:
@@ -87,7 +87,7 @@ class History:
         self._events += 1
 
     def operations(self) -> list[Operation]:
-        """Return what was recorded so far, in the order of asking."""
+        """Return the operations recorded so far, in invocation order."""
         found = []
         lost = (Outcome.UNKNOWN, None, NEVER, inf)
         for number, (client, key, call, start, started) in enumerate(self._begun):
@@ -107,11 +107,11 @@ def by_key(operations: Iterable[Operation]) -> dict[Hashable, list[Operation]]:
 
 
 def encode_history(operations: Iterable[Operation]) -> bytes:
-    """Return a history as msgpack, to be kept beside the report of a failure; keys and arguments are bytes, texts or numbers."""
+    """Encode a history as msgpack, to save it with a failure report. Keys and arguments must be bytes, strings or numbers."""
     return msgspec.msgpack.encode(list(operations))
 
 
 def decode_history(data: bytes) -> list[Operation]:
-    """Return the history that `encode_history` wrote. Raises msgspec.DecodeError where it is none."""
+    """Decode the output of `encode_history`. Raises msgspec.DecodeError if it is invalid."""
     rows: list[dict[str, Any]] = msgspec.msgpack.decode(data, type=list[dict[str, Any]])
     return [Operation(**{**row, "call": tuple(row["call"]), "outcome": Outcome(row["outcome"])}) for row in rows]

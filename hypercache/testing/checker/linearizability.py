@@ -1,7 +1,6 @@
-"""Whether a history is linearizable: whether each operation may have taken effect at one moment between asking and answer.
+"""Linearizability check: could each operation have taken effect atomically between its invocation and its response?
 
-Keys are judged apart, as linearizability is local; `hypercache.testing.checker.ordering` searches the order of one key's
-operations.
+Linearizability is a local property, so each key is checked separately by `hypercache.testing.checker.ordering`.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ from hypercache.testing.checker.ordering import Search
 from hypercache.testing.checker.registers import Model, RegisterModel
 
 STEPS_MAX_COUNT: Final = 20_000_000
-"""The steps after which a search gives up: a minute or two."""
+"""Step limit of a search, which corresponds to one or two minutes."""
 
 EXPLAINING_STEPS_MAX_COUNT: Final = 200_000
-"""The steps after which a search does that only makes an explanation shorter."""
+"""Step limit of the searches that only shorten an explanation."""
 
 _SHOWN_ORDERED: Final = 12
 _SHOWN_STATES: Final = 8
@@ -30,15 +29,15 @@ _SHOWN_STATES: Final = 8
 class Violation(msgspec.Struct, frozen=True):
     """Why a history is not linearizable."""
 
-    key: Hashable  # whose operations
-    # The operation with whose answer the history stopped being linearizable: what was asked until then has an order without it, and
-    # none with it, given the answers that those under way got later. A later one where that is hard to find.
+    key: Hashable
+    # The operation whose response made the history non-linearizable: the operations invoked until then can be ordered without it
+    # but not with it, given the later responses of those in progress. May be a later one if that search is too expensive.
     blocked: Operation
-    ordered: tuple[Operation, ...]  # one order without it; empty where that is hard to find
-    states: tuple[Any, ...]  # what the key held in that order while the operation was under way
-    # Other operations, under way when it was answered or of unknown outcome, that this order leaves out.
+    ordered: tuple[Operation, ...]  # one valid order without it; empty if too expensive to find
+    states: tuple[Any, ...]  # the key's values in that order while the operation was in progress
+    # Concurrent operations, and those of unknown outcome, that this order omits.
     waiting: tuple[Operation, ...]
-    length: int  # how many operations had been asked when it was answered
+    length: int  # number of operations invoked before its response
 
     def __str__(self) -> str:
         shown = [repr(state) for state in self.states[:_SHOWN_STATES]]
@@ -71,7 +70,7 @@ def find_violation(
 
 
 def _explained(key: Hashable, operations: Sequence[Operation], model: Model) -> Violation:
-    """Return the violation in a history that has one; what takes too long to decide counts as no violation yet."""
+    """Locate the violation in a non-linearizable history. A prefix that takes too long to check counts as valid."""
     answers = sorted(each.end for each in operations if each.outcome is Outcome.OK)
 
     def is_bad_until(end: int) -> bool:
@@ -94,9 +93,9 @@ def _explained(key: Hashable, operations: Sequence[Operation], model: Model) -> 
 
 
 def _held(ordered: Sequence[Operation], blocked: Operation, model: Model) -> tuple[Any, ...]:
-    """Return the states, in an order, between what had to come before an operation and what had to come after it."""
-    first = max((at + 1 for at, each in enumerate(ordered) if each.end < blocked.start), default=0)
-    last = next((at for at, each in enumerate(ordered) if each.start > blocked.end), len(ordered))
+    """Return the states of an order between the operations that must precede ``blocked`` and those that must follow it."""
+    first = max((index + 1 for index, each in enumerate(ordered) if each.end < blocked.start), default=0)
+    last = next((index for index, each in enumerate(ordered) if each.start > blocked.end), len(ordered))
     state = model.initial
     states = [state]
     for each in ordered[:last]:

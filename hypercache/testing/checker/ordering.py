@@ -1,14 +1,14 @@
-"""Searches the order in which the operations on one key took effect.
+"""Search for a linearization of the operations on one key.
 
-After Wing and Gong ("Testing and verifying concurrent objects", 1993) and Lowe ("Testing for linearizability", 2017): depth first,
-and never twice from the same set of ordered operations with the same state. An operation may come next when all that were answered
-before it was asked are ordered. What keeps the search small beyond that:
+Follows Wing and Gong ("Testing and verifying concurrent objects", 1993) and Lowe ("Testing for linearizability", 2017): a
+depth-first search, memoized on the set of ordered operations and the state. An operation may come next once all operations that
+completed before its invocation are ordered. Further pruning:
 
-- A read that may come next and fits is ordered at once and never taken back: it can stand in no one's way.
-- An operation of unknown outcome may be left out. So what was reached with some of them covers what is reached with more, and of
-  equal ones the first asked goes first.
-- No state is left that an operation still needs, and that nothing still brings back.
-- A write whose value nobody needs is ordered in front of any other write that may come next; of unknown outcome, it is left out.
+- A read that may come next and matches the state is ordered immediately, without backtracking: it cannot block anything.
+- An operation of unknown outcome is optional. A configuration reached with fewer of them subsumes one reached with more, and
+  equivalent ones are used in invocation order.
+- The search never leaves a state that a remaining operation needs and no remaining operation can restore.
+- A write whose value is never observed is ordered just before any other write that may come next, or omitted if optional.
 """
 
 from __future__ import annotations
@@ -21,30 +21,30 @@ from hypercache.testing.checker.histories import NEVER, Operation, Outcome
 from hypercache.testing.checker.registers import But, Effect, Model, States
 
 _PLAIN: Final = object()
-"""Stands for all states that no operation speaks of."""
+"""Represents all states that no operation refers to."""
 
 
 class _Trail(NamedTuple):
-    """The operations in their order, last first."""
+    """Linked list of the ordered operations, last first."""
 
     operation: Operation
     before: _Trail | None
 
 
-class _Place(NamedTuple):
-    """Where the search is."""
+class _Config(NamedTuple):
+    """A configuration of the search."""
 
     base: int  # the first of the required operations that is not ordered yet
     ordered: int  # bit n: the required operation ``base + n`` is ordered
-    used: int  # bit n: the optional operation n is
-    state: Hashable  # what the key holds
-    trail: _Trail | None  # how the search came here
+    used: int  # bit n: optional operation n is ordered
+    state: Hashable  # the key's state
+    trail: _Trail | None  # the order that led here
 
 
 class Search:
-    """The search for an order of operations on one key.
+    """The search for an order of the operations on one key.
 
-    With ``until``, a place in the history, only what was asked before counts, and what was answered later may be left out.
+    With ``until``, a position in the history, only earlier invocations count, and operations that completed later are optional.
     """
 
     def __init__(self, operations: Sequence[Operation], model: Model, *, until: int = NEVER, steps_max: int) -> None:
@@ -61,7 +61,7 @@ class Search:
         self._seen: dict[tuple[int, int, Hashable], list[int]] = {}
 
     def _learn(self, optional: list[Operation]) -> None:
-        """Note who needs which mark and who brings it, and which of the optional operations matter."""
+        """Index which operations need and which produce each mark, and drop irrelevant optional operations."""
         effects = [self._effect(each) for each in optional]
         everything = [*self._effects, *effects]
         is_known = all(effect.leaves is not States.SOME for effect in everything)
@@ -72,37 +72,37 @@ class Search:
         ]
         self._is_growing = len({each.call[0] for each, _ in changing}) < 2 and all(effect.grows for _, effect in changing)
         self._is_closed = self._is_growing or is_known
-        """Which marks may come back is known."""
+        """Whether it is known which marks can reappear."""
         self._is_plain = is_known and all(effect.needs is not States.SOME for effect in everything)
-        """States with no mark that is spoken of are alike."""
+        """Whether all states without a referenced mark are equivalent."""
         self._is_exact = self._is_plain and not any(isinstance(effect.needs, But) for effect in everything)
-        """They are of use to nobody."""
+        """Whether such states also satisfy no operation."""
         self._needed = {effect.needs.mark if isinstance(effect.needs, But) else effect.needs for effect in everything}
         self._idle = [self._is_exact and needs is States.EVERY and not self._is_named(leaves) for needs, leaves, _ in self._effects]
         matter = [leaves is not States.SAME and not (self._is_exact and not self._is_named(leaves)) for _, leaves, _ in effects]
         self._optional = [each for each, matters in zip(optional, matter, strict=True) if matters]
         self._optional_effects = [effect for effect, matters in zip(effects, matter, strict=True) if matters]
-        self._needers: dict[Hashable, list[int]] = {}
-        self._bringers: dict[Hashable, list[int]] = {}
+        self._consumers: dict[Hashable, list[int]] = {}
+        self._producers: dict[Hashable, list[int]] = {}
         for number, effect in enumerate(self._effects):
-            self._needers.setdefault(effect.needs, []).append(number)
-            for mark in self._brought(effect):
-                self._bringers.setdefault(mark, []).append(number)
-        self._optional_bringers: dict[Hashable, int] = {}
+            self._consumers.setdefault(effect.needs, []).append(number)
+            for mark in self._produced(effect):
+                self._producers.setdefault(mark, []).append(number)
+        self._optional_producers: dict[Hashable, int] = {}
         self._twins: list[int] = []
-        """Of each optional operation, the one before it that is alike; -1 where there is none."""
+        """For each optional operation, the previous equivalent one, or -1."""
         twins: dict[Hashable, int] = {}
         for number, (operation, effect) in enumerate(zip(self._optional, self._optional_effects, strict=True)):
-            for mark in self._brought(effect):
-                self._optional_bringers[mark] = self._optional_bringers.get(mark, 0) | 1 << number
+            for mark in self._produced(effect):
+                self._optional_producers[mark] = self._optional_producers.get(mark, 0) | 1 << number
             is_plain = self._is_plain and not self._is_named(effect.leaves)
             call = (operation.call[0], effect.needs) if is_plain else operation.call
-            alike = (is_plain, operation.outcome, call, operation.result)
-            self._twins.append(twins.get(alike, -1))
-            twins[alike] = number
+            signature = (is_plain, operation.outcome, call, operation.result)
+            self._twins.append(twins.get(signature, -1))
+            twins[signature] = number
 
-    def _brought(self, effect: Effect) -> tuple[Hashable, ...]:
-        """Return the marks that an operation may bring back."""
+    def _produced(self, effect: Effect) -> tuple[Hashable, ...]:
+        """Return the marks that an operation can restore."""
         if self._is_growing or isinstance(effect.leaves, States):
             return ()
         return self._model.marks(effect.leaves)
@@ -116,36 +116,36 @@ class Search:
         return self._model.effect(operation.call, operation.result)
 
     def order(self) -> list[Operation] | None:
-        """Return an order in which the operations may have taken effect, or None. Raises UndecidedError after too many steps."""
-        places = [self._settled(_Place(0, 0, 0, self._model.initial, None))]
-        # A place comes twice: first for the required operations that may follow it, then, if those led nowhere, for the optional.
+        """Return a linearization, or None if there is none. Raises UndecidedError after too many steps."""
+        stack = [self._settled(_Config(0, 0, 0, self._model.initial, None))]
+        # Each configuration is visited twice: first to try the required operations, then, if those fail, the optional ones.
         tried = [False]
-        while places:
-            place = places.pop()
+        while stack:
+            config = stack.pop()
             if tried.pop():
-                following = list(self._after_optional(place))
+                following = list(self._after_optional(config))
             else:
-                if place.base == len(self._required):
-                    return _ordered(place.trail)
-                if self._is_covered(place):
+                if config.base == len(self._required):
+                    return _ordered(config.trail)
+                if self._is_covered(config):
                     continue
-                following = list(self._after_required(place))
+                following = list(self._after_required(config))
                 if self._optional:
-                    places.append(place)
+                    stack.append(config)
                     tried.append(True)
-            places += reversed(following)
+            stack += reversed(following)
             tried += [False] * len(following)
         return None
 
-    def _is_covered(self, place: _Place) -> bool:
-        """Whether a place was looked at already, or one from which at least as much can be done."""
-        state = _PLAIN if self._is_plain and not self._is_named(place.state) else place.state
-        at = (place.base, place.ordered, state)
-        known = self._seen.get(at)
+    def _is_covered(self, config: _Config) -> bool:
+        """Return whether this configuration, or one that subsumes it, was already visited."""
+        state = _PLAIN if self._is_plain and not self._is_named(config.state) else config.state
+        key = (config.base, config.ordered, state)
+        known = self._seen.get(key)
         if known is None:
-            self._seen[at] = [place.used]
+            self._seen[key] = [config.used]
             return False
-        used = place.used
+        used = config.used
         if any(other & used == other for other in known):
             return True
         known[:] = [other for other in known if other & used != used]
@@ -153,7 +153,7 @@ class Search:
         return False
 
     def _candidates(self, base: int, ordered: int) -> tuple[list[int], int]:
-        """Return the required operations that may come next, and the event before which one of them has to."""
+        """Return the required operations that may come next, and the event before which one of them must."""
         starts, ends = self._starts, self._ends
         count = len(starts)
         found: list[int] = []
@@ -161,16 +161,16 @@ class Search:
         while base < count and starts[base] < limit:
             found.append(base)
             limit = min(limit, ends[base])
-            # Step over this one and the ordered ones behind it.
+            # Skip this operation and the ordered ones after it.
             ordered >>= 1
             run = (~ordered & (ordered + 1)).bit_length()
             base += run
             ordered >>= run - 1
         return found, limit
 
-    def _settled(self, place: _Place) -> _Place:
-        """Return the place after all that may come next and need not be tried otherwise."""
-        base, ordered, used, state, trail = place
+    def _settled(self, config: _Config) -> _Config:
+        """Greedily order all operations that need no backtracking, and return the resulting configuration."""
+        base, ordered, used, state, trail = config
         required, effects, idle = self._required, self._effects, self._idle
         moved = True
         while moved:
@@ -189,11 +189,11 @@ class Search:
                 ordered |= 1 << (number - base)
                 moved = True
             base, ordered = _advanced(base, ordered)
-        return _Place(base, ordered, used, state, trail)
+        return _Config(base, ordered, used, state, trail)
 
-    def _after_required(self, place: _Place) -> Iterator[_Place]:
-        """Yield the places after one more of the required operations, that which was answered first in front."""
-        base, ordered, used, state, trail = place
+    def _after_required(self, config: _Config) -> Iterator[_Config]:
+        """Yield the successors by one required operation, earliest response first."""
+        base, ordered, used, state, trail = config
         found, _ = self._candidates(base, ordered)
         found.sort(key=self._ends.__getitem__)
         idle = [number for number in found if self._idle[number]]
@@ -205,18 +205,18 @@ class Search:
             after, result = self._step(state, operation)
             if result != operation.result:
                 continue
-            before = place
+            before = config
             if effect.needs is States.EVERY and effect.leaves is not States.SOME:
-                before = self._with(place, [each for each in idle if each != number])
+                before = self._with(config, [each for each in idle if each != number])
             base, ordered, trail = before.base, before.ordered | 1 << (number - before.base), before.trail
             base, ordered = _advanced(base, ordered)
             if after == state or not self._is_missed(state, after, base, ordered, used):
-                yield self._settled(_Place(base, ordered, used, after, _Trail(operation, trail)))
+                yield self._settled(_Config(base, ordered, used, after, _Trail(operation, trail)))
 
-    def _after_optional(self, place: _Place) -> Iterator[_Place]:
-        """Yield the places after one more of the optional operations."""
-        used, state = place.used, place.state
-        found, limit = self._candidates(place.base, place.ordered)
+    def _after_optional(self, config: _Config) -> Iterator[_Config]:
+        """Yield the successors by one optional operation."""
+        used, state = config.used, config.state
+        found, limit = self._candidates(config.base, config.ordered)
         idle = [number for number in found if self._idle[number]]
         for number, operation in enumerate(self._optional):
             if operation.start > limit:
@@ -229,29 +229,29 @@ class Search:
                 continue
             effect = self._optional_effects[number]
             overwrites = effect.needs is States.EVERY and effect.leaves is not States.SOME
-            base, ordered, _, _, trail = self._with(place, idle) if overwrites else place
+            base, ordered, _, _, trail = self._with(config, idle) if overwrites else config
             base, ordered = _advanced(base, ordered)
             if not self._is_missed(state, after, base, ordered, used | 1 << number):
-                yield self._settled(_Place(base, ordered, used | 1 << number, after, _Trail(operation, trail)))
+                yield self._settled(_Config(base, ordered, used | 1 << number, after, _Trail(operation, trail)))
 
-    def _with(self, place: _Place, numbers: Sequence[int]) -> _Place:
-        """Return a place with further required operations ordered that the next one makes unseen."""
-        base, ordered, used, state, trail = place
+    def _with(self, config: _Config, numbers: Sequence[int]) -> _Config:
+        """Also order the given required writes, which the next operation overwrites unobserved."""
+        base, ordered, used, state, trail = config
         for number in numbers:
             ordered |= 1 << (number - base)
             trail = _Trail(self._required[number], trail)
-        return _Place(base, ordered, used, state, trail)
+        return _Config(base, ordered, used, state, trail)
 
     def _is_missed(self, state: Hashable, after: Hashable, base: int, ordered: int, used: int) -> bool:
-        """Whether a state that is left for another is needed later, and comes back no more."""
+        """Return whether leaving a state is a dead end, because it is needed later and cannot be restored."""
         if not self._is_closed:
             return False
         kept = self._model.marks(after)
         return any(
             mark not in kept
-            and _is_any_open(self._needers.get(mark, ()), base, ordered)
-            and not self._optional_bringers.get(mark, 0) & ~used
-            and not _is_any_open(self._bringers.get(mark, ()), base, ordered)
+            and _is_any_open(self._consumers.get(mark, ()), base, ordered)
+            and not self._optional_producers.get(mark, 0) & ~used
+            and not _is_any_open(self._producers.get(mark, ()), base, ordered)
             for mark in self._model.marks(state)
         )
 
@@ -265,7 +265,7 @@ class Search:
 
 
 def _is_any_open(numbers: Sequence[int], base: int, ordered: int) -> bool:
-    """Whether one of some operations, by number, is not ordered yet."""
+    """Return whether any of these operations is not yet ordered."""
     for number in reversed(numbers):
         if number < base:
             return False
@@ -275,7 +275,7 @@ def _is_any_open(numbers: Sequence[int], base: int, ordered: int) -> bool:
 
 
 def _advanced(base: int, ordered: int) -> tuple[int, int]:
-    """Return base and bits with the ordered operations at the front left behind."""
+    """Advance ``base`` past the leading ordered operations, and return the new base and bits."""
     run = (~ordered & (ordered + 1)).bit_length() - 1
     return base + run, ordered >> run
 

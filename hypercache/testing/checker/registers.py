@@ -1,4 +1,4 @@
-"""What one key of a store does, step by step: the model that histories are judged against."""
+"""Sequential models against which histories are checked."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ if TYPE_CHECKING:
     from hypercache.testing.checker.histories import Call
 
 NOT_A_NUMBER: Final = "not a number"
-"""The answer to ``incr`` of something else."""
+"""The result of ``incr`` on a non-numeric value."""
 
 _DIGITS_MAX_COUNT: Final = 19
 
 
 class States(Enum):
-    """Stands for states where no single one can be named."""
+    """Placeholders for sets of states."""
 
     EVERY = 1
     SOME = 2
@@ -25,55 +25,55 @@ class States(Enum):
 
 
 class But(NamedTuple):
-    """Stands for every state but those with a mark."""
+    """All states except those with a mark. A mark is a property of a state, such as its value or length."""
 
     mark: Hashable
 
 
 class Effect(NamedTuple):
-    """What a call with a known answer, or of unknown outcome, tells of the states around it; it makes searches shorter."""
+    """What a call implies about the states before and after it. Used to prune the search."""
 
-    # The mark of the states in which it is answered so, or has an effect where the answer is unknown; EVERY or `But` where those
-    # are many; SOME where it is not known.
+    # The mark that the previous state must have for this result or, if the result is unknown, for the call to have an effect. EVERY
+    # or `But` for many states; SOME if unknown.
     needs: Hashable | States = States.SOME
-    # The only state that it changes others to; SAME where it changes none, SOME where that depends.
+    # The state after the call. SAME if it changes nothing; SOME if that depends on the previous state.
     leaves: Hashable | States = States.SOME
-    grows: bool = False  # where all changes are calls of this name that grow, the marks that one leaves behind never come back
+    grows: bool = False  # if all writes are such calls of one name, earlier marks never reappear
 
 
 class Model(Protocol):
-    """An object that does one thing after the other."""
+    """The sequential specification of an object."""
 
     @property
     def initial(self) -> Hashable:
         """The state before the first operation."""
 
     def apply(self, state: Hashable, call: Call) -> tuple[Hashable, Any]:
-        """Return the state after a call, and its answer; neither depends on anything else."""
+        """Return the state after a call, and its result. Must be a pure function."""
 
     def effect(self, call: Call, answer: Any) -> Effect:
-        """Return what a call that was answered so tells; ``Effect()`` is always right."""
+        """Return the effect of a call with this result. ``Effect()`` is always correct."""
 
     def unknown_effect(self, call: Call) -> Effect:
-        """Return what a call that may have taken effect tells; ``Effect()`` is always right."""
+        """Return the effect of a call of unknown outcome. ``Effect()`` is always correct."""
 
     def marks(self, state: Hashable) -> tuple[Hashable, ...]:
-        """Return the marks of a state, as `Effect.needs` names them."""
+        """Return the marks of a state, as used in `Effect.needs`."""
 
 
 class RegisterModel:
-    """A key with a value of bytes; None is no value.
+    """A register that holds bytes, or None for no value.
 
-    ``("get",)`` answers the value; ``("set", v)`` True; ``("delete",)`` whether there was a value; ``("incr", n)`` the new number;
-    ``("cas", old, new)`` whether the value was ``old`` and is now ``new``; ``("add", v)`` whether there was none and it is now
-    ``v``; ``("swap", v)`` the value before; ``("append", v)`` the new length.
+    Results: ``("get",)`` the value; ``("set", v)`` True; ``("delete",)`` whether there was a value; ``("incr", n)`` the new number;
+    ``("cas", old, new)`` whether it swapped; ``("add", v)`` whether there was no value; ``("swap", v)`` the previous value;
+    ``("append", v)`` the new length.
     """
 
     def __init__(self, initial: bytes | None = None) -> None:
         self.initial: Hashable = initial
 
     def apply(self, state: Any, call: Call) -> tuple[Hashable, Any]:
-        """Return the value after a call, and its answer. Raises ValueError where there is no such call."""
+        """Return the value after a call, and its result. Raises ValueError for an unknown call."""
         name = call[0]
         if name == "get":
             return state, state
@@ -95,7 +95,7 @@ class RegisterModel:
         raise ValueError(f"a register knows no {name!r}")
 
     def effect(self, call: Call, answer: Any) -> Effect:
-        """Return what a call that was answered so tells."""
+        """Return the effect of a call with this result."""
         name = call[0]
         if name == "get":
             return Effect(answer, States.SAME)
@@ -114,7 +114,7 @@ class RegisterModel:
         return self.unknown_effect(call) if answer is True else Effect()
 
     def unknown_effect(self, call: Call) -> Effect:
-        """Return what a call that may have taken effect tells."""
+        """Return the effect of a call of unknown outcome."""
         name = call[0]
         if name == "get":
             return Effect(States.EVERY, States.SAME)
@@ -129,27 +129,27 @@ class RegisterModel:
         return Effect(States.EVERY, States.SOME, bool(call[1]) if name == "append" else call[1] > 0)
 
     def marks(self, state: Any) -> tuple[Hashable, ...]:
-        """Return the value itself, its length, and its number where it is one."""
+        """Return the value itself, its length and, if it is numeric, its number."""
         length = _Length(len(state or b""))
         number = _number(state)
         return (state, length) if number is None else (state, length, _Number(number))
 
 
 class _Length(NamedTuple):
-    """The mark of values of so many bytes."""
+    """The mark of values with this length."""
 
     length: int
 
 
 class _Number(NamedTuple):
-    """The mark of values that count as a number."""
+    """The mark of values equal to this number."""
 
     number: int
     kind: str = "number"
 
 
 def _number(state: bytes | None) -> int | None:
-    """Return the number that a value counts as; None where it is none."""
+    """Return a value as a number, or None if it is not numeric."""
     if state is None:
         return 0
     digits = state.removeprefix(b"-")

@@ -1,1 +1,1 @@
-"""Whole clusters of real nodes in virtual time: all that a node consists of but its log, its disk and its sockets."""
+"""Simulator for whole clusters in virtual time. The nodes are real except for their Raft log, disk and sockets."""

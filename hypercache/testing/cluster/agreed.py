@@ -1,7 +1,7 @@
-"""What the nodes of a simulated cluster agree on: a log that is never wrong, and who leads.
+"""Idealized model of the cluster's Raft group: an always-consistent log and its leader.
 
-Entries are applied by the real rules, and the nodes decide what to propose. How a group comes to agree is not looked at here: that
-is `hypercache.testing.raft.simulation`'s.
+Entries are applied by the real state machine, and real nodes decide what to propose. Consensus itself is tested by
+`hypercache.testing.raft.simulation`.
 """
 
 from __future__ import annotations
@@ -35,66 +35,66 @@ _SNAPSHOT_BEHIND_COUNT: Final = 8
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a member has the log."""
+    """A member's position in the log."""
 
     match: int
     state: ProgressState = ProgressState.REPLICATE
 
 
 class Seat:
-    """A start of a node in the group: stands for its `Consensus`, the core in that, and the core's log."""
+    """One run of a node in the group. Stands in for its `Consensus`, Raft core and log."""
 
     stopped = disk_full = False
 
     def __init__(self, log: AgreedLog, node_id: int) -> None:
         self.node_id = node_id
-        self.applied = 0  # the last entry that this start has applied
-        self.take: Callable[[ControlState], None] = lambda _: None  # called with the state behind each entry
-        self.changed: Callable[[], None] = lambda: None  # called when something is another than before
+        self.applied = 0  # the last entry applied in this run
+        self.take: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
+        self.changed: Callable[[], None] = lambda: None  # called after entries were applied
         self._log = log
         self.raft = self.log = self.applying = self
 
-    # As the core
+    # Raft core interface
 
     @property
     def leader(self) -> int:
-        """Who leads, as far as the node knows."""
+        """The leader, as far as this node knows."""
         leader = self._log.leader
         return leader if leader and self._log.reaches(leader, self.node_id) else 0
 
     @property
     def leads(self) -> bool:
-        """Whether the node leads."""
+        """Whether this node is the leader."""
         return self._log.leader == self.node_id
 
     @property
     def state(self) -> State:
-        """What the node is in its term."""
+        """This node's role."""
         return State.LEADER if self.leads else State.FOLLOWER
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
         return self._log.term
 
     @property
     def commit(self) -> int:
-        """The last entry."""
+        """The index of the last entry."""
         return self._log.last
 
     @property
     def configuration(self) -> Configuration:
-        """Who takes part."""
+        """The group's members."""
         return self._log.configuration
 
     @property
     def configuration_index(self) -> int:
-        """The entry that said so."""
+        """The index of the configuration entry."""
         return self._log.configuration_index
 
     @property
     def progress(self) -> dict[int, Progress]:
-        """How far the others have the log."""
+        """Each member's position in the log."""
         seats = self._log.seats
         return {node: Progress(seats[node].applied if node in seats else 0) for node in self.configuration.members()}
 
@@ -102,74 +102,74 @@ class Seat:
         """Return the term of an entry."""
         return self._log.terms[index]
 
-    # As the driver
+    # Driver interface
 
     def campaign(self) -> None:
-        """Nobody needs to: the log has a leader."""
+        """Do nothing: `AgreedLog` elects the leader."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry; fires with its answer."""
+        """Propose an entry. Fires with its result."""
         return self._log.propose(self, data)
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
-        """Change who takes part."""
+        """Change the group's members."""
         self._log.change_members(tuple(voters), tuple(learners))
 
     def read(self) -> Deferred[None]:
-        """Wait until what was applied may be read."""
+        """Fire when a linearizable read may be served."""
         return self._log.read(self)
 
     def turn(self) -> None:
-        """Nothing waits here."""
+        """Do nothing: there is no pending work."""
 
     def tell_commits(self) -> None:
-        """The others hear of each entry when its way is over."""
+        """Do nothing: entries reach the other members after a random delay."""
 
     def start(self) -> None:
-        """It is started already."""
+        """Do nothing: it is already started."""
 
     def stop(self) -> None:
-        """Take part no more."""
+        """Leave the group."""
         self._log.rise(self)
 
     def lost(self, node_id: int) -> None:
-        """What becomes of links is looked at by `AgreedLog`."""
+        """Do nothing: `AgreedLog` checks reachability itself."""
 
     def hung_up(self, node_id: int) -> None:
-        """Likewise."""
+        """Do nothing, as for `lost`."""
 
 
 class AgreedLog:
-    """The log of a cluster."""
+    """The cluster's single, shared log."""
 
     def __init__(self, clock: HeapClock, random: random.Random, reaches: Callable[[int, int], bool]) -> None:
-        self.machine = ControlMachine()  # the control plane behind the last entry
-        self.terms = [0]  # of each entry, its term
-        self.term = 1  # the present one
-        self.leader = 0  # who leads; 0 for nobody
-        self.configuration = Configuration()  # who takes part, by the entry ``configuration_index``
+        self.machine = ControlMachine()  # the state machine after the last entry
+        self.terms = [0]  # the term of each entry
+        self.term = 1  # the current term
+        self.leader = 0  # 0 for none
+        self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
-        self.seats: dict[int, Seat] = {}  # who takes part, by node
-        self.lagging: set[int] = set()  # the nodes to which the log does not come
-        self.reaches = reaches  # says whether two nodes live and hear each other
+        self.seats: dict[int, Seat] = {}  # the running members, by node id
+        self.lagging: set[int] = set()  # nodes that receive no entries
+        self.reaches = reaches  # returns whether two nodes are running and connected
         self._states = [self.machine.state]
         self._clock = clock
-        self._random = random  # how long each thing takes
+        self._random = random  # source of delays
         self._vacant_since: float | None = None
         self._patience = 0.0
 
     @property
     def state(self) -> ControlState:
-        """What was agreed on last."""
+        """The latest committed state."""
         return self.machine.state
 
     @property
     def last(self) -> int:
-        """The last entry."""
+        """The index of the last entry."""
         return len(self.terms) - 1
 
     def found(self, members: Sequence[AddMember], replicas: int) -> None:
-        """Begin with members that are up and level, each with its share of the slots."""
+        """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
         self._append(FoundCluster(CLUSTER_ID, members[0], replicas))
         for member in members[1:]:
@@ -184,37 +184,37 @@ class AgreedLog:
         self.leader = ids[0]
 
     def start(self) -> None:
-        """Begin to look who leads, and who lacks something."""
+        """Start the periodic election and catch-up check."""
         self._clock.schedule(_LOOK_SECONDS, self._look)
 
     def sit(self, seat: Seat, since: int) -> None:
-        """Let a start of a node take part. ``since`` is the entry whose state its disk has; 0 for none."""
+        """Add a started node. ``since`` is the last entry on its disk; 0 for none."""
         self.seats[seat.node_id] = seat
         if since:
             seat.applied = since
             seat.take(self._states[since])
 
     def rise(self, seat: Seat) -> None:
-        """Let one take part no more."""
+        """Remove a stopped node."""
         if self.seats.get(seat.node_id) is seat:
             del self.seats[seat.node_id]
             if self.leader == seat.node_id:
                 self.leader = 0
 
     def depose(self) -> None:
-        """Have another one lead soon."""
+        """Depose the leader; a new one is elected soon."""
         self.leader = 0
 
-    # What members do
+    # Requests from members
 
     def propose(self, seat: Seat, data: bytes) -> Deferred[bytes]:
-        """Take a proposal to the leader, and its answer back."""
+        """Deliver a proposal to the leader, and its result back, with delays."""
         answer: Deferred[bytes] = Deferred()
         self._clock.schedule(self._way(), self._decide, seat, data, answer)
         return answer
 
     def change_members(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Change who takes part, soon."""
+        """Change the members after a delay."""
         self._clock.schedule(self._way(), self._change, Configuration(voters, learners=learners))
 
     def read(self, seat: Seat) -> Deferred[None]:
@@ -228,7 +228,7 @@ class AgreedLog:
             self._clock.schedule(self._way(), _refuse, seat, self, answer, NotLeaderError(0))
             return
         if not self.machine.knows(seat.node_id):
-            # A member speaks for whoever is none yet; what a node proposes that was removed counts for nothing.
+            # Members propose on behalf of joining nodes. Proposals of removed nodes are ignored.
             self._clock.schedule(_PATIENCE_SECONDS, _refuse, seat, self, answer, OutcomeUnknownError("no answer"))
             return
         reply = self._append_encoded(split_entry(data)[3])
@@ -270,7 +270,7 @@ class AgreedLog:
             self._push(node)
 
     def _push(self, node: int) -> None:
-        """Send a member what it lacks."""
+        """Send a member its missing entries."""
         seat = self.seats[node]
         if seat.applied == self.last or node in self.lagging or not (self.leader and self.reaches(self.leader, node)):
             return
@@ -281,14 +281,14 @@ class AgreedLog:
         if self.seats.get(seat.node_id) is not seat or not self.reaches(seat.node_id, seat.node_id):
             return
         if upto - seat.applied > _SNAPSHOT_BEHIND_COUNT and self._random.random() < 0.5:
-            # It is sent a snapshot.
+            # Simulate a snapshot by skipping to the last entry.
             seat.applied = upto - 1
         while seat.applied < upto and self.seats.get(seat.node_id) is seat:
             seat.applied += 1
             seat.take(self._states[seat.applied])
         seat.changed()
 
-    # Who leads
+    # Elections
 
     def _look(self) -> None:
         if self.leader and not self._holds(self.leader):
@@ -309,7 +309,7 @@ class AgreedLog:
         if able and now - self._vacant_since >= self._patience:
             self.leader = self._random.choice(able)
             self.term += 1
-            # What makes the entries before it certain.
+            # The new leader's no-op entry.
             self._note()
 
     def _holds(self, node: int) -> bool:

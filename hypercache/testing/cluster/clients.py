@@ -1,4 +1,4 @@
-"""Clients of a simulated cluster: each asks one thing after the other, of whichever node it likes."""
+"""Clients of a simulated cluster. Each sends one command at a time to a random node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _REFUSED_SECONDS: Final = 0.1
 
 
 class Client:
-    """One client: the keys that it alone writes."""
+    """One client, with the keys of which it is the only writer."""
 
     def __init__(self, number: int, keys: list[WrittenKey]) -> None:
         self.number = number
@@ -31,7 +31,7 @@ class Client:
 
 
 class ClusterLoad:
-    """Clients that read and write, and one that counts and lists all keys."""
+    """Workload: clients that read and write, and one that runs DBSIZE and SCAN."""
 
     def __init__(
         self, world: World, scenario: ClusterScenario, broken: Callable[[str], None], replicated: Callable[[bytes], int]
@@ -39,53 +39,53 @@ class ClusterLoad:
         self.answered = 0
         self._world = world
         self._scenario = scenario
-        self._broken = broken  # called with what was read that must not be
-        self._replicated = replicated  # returns the number of a write that no failover may lose, of a key
+        self._broken = broken  # called with a description of each violation
+        self._replicated = replicated  # returns the number of a key's latest write that must survive a failover
         self._active = True
         self._flushes: list[Flush] = []
-        doubt = 2 * scenario.skew + 0.5
+        clock_margin = 2 * scenario.skew + 0.5
         self.clients = [
-            Client(number, [WrittenKey(b"%d:%d" % (number, each), self._flushes, doubt) for each in range(scenario.keys)])
+            Client(number, [WrittenKey(b"%d:%d" % (number, each), self._flushes, clock_margin) for each in range(scenario.keys)])
             for number in range(scenario.clients)
         ]
 
     @property
     def keys(self) -> list[WrittenKey]:
-        """Every client's."""
+        """The keys of all clients."""
         return [key for client in self.clients for key in client.keys]
 
     def start(self) -> None:
-        """Begin: first each key is written once."""
+        """Start the clients. Each first writes all its keys."""
         for client in self.clients:
             self._later(partial(self._fill, client, 0))
         if self._scenario.counts:
             self._later(self._count, 10.0)
 
     def stop(self) -> None:
-        """Ask nothing more."""
+        """Stop sending commands."""
         self._active = False
 
     def look(self, done: Callable[[], None]) -> None:
-        """Read, count and list all keys once more."""
+        """Read, count and scan all keys one last time."""
         self._read(self.keys, lambda: self._size(lambda: self._scan(done)))
 
-    # Asking
+    # Sending commands
 
     def ask(self, command: Sequence[bytes], taken: Taker, lost: Callable[[str], None]) -> None:
-        """Have any node run a command. ``taken`` gets the reply, ``lost`` the reason if it is an error or does not come."""
+        """Send a command to a random node. ``taken`` gets the reply; ``lost`` gets the reason for an error or a timeout."""
         world = self._world
-        doors = [host for host in world.hosts.values() if host.is_running and host.identity.cluster_id and not host.left]
-        if not doors:
+        hosts = [host for host in world.hosts.values() if host.is_running and host.identity.cluster_id and not host.left]
+        if not hosts:
             world.clock.schedule(_REFUSED_SECONDS, lost, "no node runs")
             return
-        host = world.random.choice(doors)
+        host = world.random.choice(hosts)
         began = world.clock.seconds()
-        over: list[bool] = []
+        finished: list[bool] = []
 
         def end(reply: Any, reason: str = "") -> None:
-            if over:
+            if finished:
                 return
-            over.append(True)
+            finished.append(True)
             if isinstance(reply, hiredis.ReplyError):
                 reason = str(reply)
             if not reason:
@@ -111,35 +111,35 @@ class ClusterLoad:
 
     # One client
 
-    def _fill(self, client: Client, place: int) -> None:
-        if place == len(client.keys):
+    def _fill(self, client: Client, index: int) -> None:
+        if index == len(client.keys):
             self._step(client)
             return
-        self._write(client.keys[place], (), lambda: self._fill(client, place + 1))
+        self._write(client.keys[index], (), lambda: self._fill(client, index + 1))
 
     def _step(self, client: Client) -> None:
         random, scenario = self._world.random, self._scenario
-        go_on = partial(self._later, partial(self._step, client))
-        chance = random.random()
-        if chance < scenario.reads:
-            self._read([random.choice(self.keys)], go_on)
-        elif chance < scenario.reads * 1.2:
-            self._read(random.sample(self.keys, min(4, len(self.keys))), go_on)
+        proceed = partial(self._later, partial(self._step, client))
+        roll = random.random()
+        if roll < scenario.reads:
+            self._read([random.choice(self.keys)], proceed)
+        elif roll < scenario.reads * 1.2:
+            self._read(random.sample(self.keys, min(4, len(self.keys))), proceed)
         elif random.random() < scenario.flushes:
-            self._flush(go_on)
+            self._flush(proceed)
         else:
             key = random.choice(client.keys)
             kind = random.random()
             if kind < scenario.deletes:
-                self._delete(key, go_on)
+                self._delete(key, proceed)
             elif kind < scenario.deletes + scenario.ttl:
-                self._write(key, (b"PX", b"%d" % random.choice((300, 2000, 8000))), go_on)
+                self._write(key, (b"PX", b"%d" % random.choice((300, 2000, 8000))), proceed)
             elif kind < scenario.deletes + scenario.ttl * 1.5 and key.begun:
-                self._expire(key, random.choice((500, 5000)), go_on)
+                self._expire(key, random.choice((500, 5000)), proceed)
             elif kind > 0.9:
-                self._write_many(random.sample(client.keys, min(3, len(client.keys))), go_on)
+                self._write_many(random.sample(client.keys, min(3, len(client.keys))), proceed)
             else:
-                self._write(key, (), go_on)
+                self._write(key, (), proceed)
 
     def _write(self, key: WrittenKey, options: tuple[bytes, ...], done: Callable[[], None]) -> None:
         now = self._now()
@@ -174,7 +174,7 @@ class ClusterLoad:
             if count:
                 key.end(number, self._now())
             else:
-                # Nothing was deleted. Where clocks are apart, a record that has expired by one may be there by another yet.
+                # Nothing was deleted. With clock skew, a record that has expired on one node may still exist on another.
                 self._see(key, None, lowest, began)
             done()
 
@@ -184,7 +184,7 @@ class ClusterLoad:
         key.expire(self._lowest(key), self._now() + ttl_ms / 1000)
 
         def taken(reply: Any) -> None:
-            # A failover may lose this as it may any write, and leave the value that it was for.
+            # A failover may lose this like any write, leaving the value without the TTL.
             if reply and self._scenario.strict:
                 key.latest.expires_until = self._now() + ttl_ms / 1000
             done()
@@ -211,11 +211,11 @@ class ClusterLoad:
 
     def _see(self, key: WrittenKey, value: bytes | None, lowest: int, began: float) -> None:
         if self._scenario.judged:
-            # All who had a write may have died since the read began.
+            # All nodes that had a write may have died since the read began.
             lowest = min(lowest, self._lowest(key))
-            fault = key.wrong(None if value is None else int(value), lowest, began, self._now())
-            if fault:
-                self._broken(fault)
+            violation = key.wrong(None if value is None else int(value), lowest, began, self._now())
+            if violation:
+                self._broken(violation)
 
     def _flush(self, done: Callable[[], None]) -> None:
         flush = Flush(self._now())
@@ -230,20 +230,20 @@ class ClusterLoad:
     # All keys
 
     def _count(self) -> None:
-        go_on = partial(self._later, self._count, 10.0)
+        proceed = partial(self._later, self._count, 10.0)
         if self._world.random.random() < 0.5:
-            self._size(go_on)
+            self._size(proceed)
         else:
-            self._scan(go_on)
+            self._scan(proceed)
 
     def _size(self, done: Callable[[], None]) -> None:
         lowest = {key: key.acknowledged for key in self.keys}
 
         def taken(count: int) -> None:
-            least = sum(key.is_there(at_least, self._now()) for key, at_least in lowest.items())
-            most = sum(key.may_be_there(at_least) for key, at_least in lowest.items())
-            if self._scenario.strict and not least <= count <= most:
-                self._broken(f"DBSIZE says {count}; there are {least} to {most} keys")
+            lower = sum(key.is_there(at_least, self._now()) for key, at_least in lowest.items())
+            upper = sum(key.may_be_there(at_least) for key, at_least in lowest.items())
+            if self._scenario.strict and not lower <= count <= upper:
+                self._broken(f"DBSIZE says {count}; there are {lower} to {upper} keys")
             done()
 
         self.ask((b"DBSIZE",), taken, lambda _: done())

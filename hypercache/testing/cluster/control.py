@@ -1,4 +1,4 @@
-"""A node's part in what all agree on, as the real one has it but for its log."""
+"""The real control plane of a node, running on the simulated log."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 class _Machine:
-    """What `ControlPlane` needs of the state machine."""
+    """The part of the state machine that `ControlPlane` uses."""
 
     def __init__(self) -> None:
         self.control = ControlMachine()
 
 
 class SimulatedControl(ControlPlane):
-    """The control plane of a node over a log that is a model."""
+    """A `ControlPlane` on an `AgreedLog`."""
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class SimulatedControl(ControlPlane):
         *,
         clock: Any,
         rng: random.Random,
-        agreed: Callable[[ControlState, ControlState], None],  # called with the state before and the one behind each entry
+        agreed: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
         since: int,
     ) -> None:
         self._log = log
         self._seat = Seat(log, identity.node_id)
         self._agreed_on = agreed
-        self._since = since  # the entry whose state its disk has; 0 for none
+        self._since = since  # the last entry on its disk; 0 for none
         machine: Any = _Machine()
         nothing: Any = None
         super().__init__(settings, identity, nothing, machine, clock=clock, rng=rng, journals=(), failed=_fail)  # type: ignore[arg-type]
@@ -51,7 +51,7 @@ class SimulatedControl(ControlPlane):
         return self._log.last
 
     def _found_or_find(self) -> None:
-        """Belong to what the identity says: nobody founds a cluster here."""
+        """Do nothing: simulated nodes never bootstrap a cluster."""
 
     def _open_group(self) -> Any:
         self._seat.take = self._take
@@ -67,5 +67,5 @@ class SimulatedControl(ControlPlane):
 
 
 def _fail(error: BaseException) -> None:
-    """End the run: a node that cannot go on is none that was meant to fail."""
+    """End the run: no node is expected to fail fatally."""
     raise error

@@ -1,4 +1,4 @@
-"""What goes wrong in a simulated cluster, and what its operators do: drawn from the seed, each fault with its end."""
+"""Seeded faults and operator actions for a simulated cluster. Every fault is eventually repaired."""
 
 from __future__ import annotations
 
@@ -19,41 +19,41 @@ CLUSTER_FAULT_KINDS: Final = (
     *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow"),
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
-"""What operators do; nothing of it may be noticed."""
+"""Operator actions, which must be invisible to clients."""
 
 _WEIGHTS: Final = (32, 64, 128, 256)
 _NODES_MIN: Final = 2
 
 
 class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
-    """What may go wrong, and how often: weights; 0 for never."""
+    """Relative frequency of each fault; 0 for never."""
 
-    every: float = 2.0  # seconds between two faults, on the average
-    crash: float = 0.0  # a node is killed, and starts again; sometimes more than one are
-    doom: float = 0.0  # a node is killed, and stays away until others have its place
-    nap: float = 0.0  # a node stops for less than anybody takes note of
-    sleep: float = 0.0  # a node stops for longer than others wait
+    every: float = 2.0  # mean seconds between faults
+    crash: float = 0.0  # a node is killed and restarted; crashes may overlap
+    doom: float = 0.0  # a node is killed and stays down until its slots are reassigned
+    nap: float = 0.0  # a node pauses too briefly for failure detection
+    sleep: float = 0.0  # a node pauses, possibly for longer than its peers' timeouts
     isolate: float = 0.0  # a node is cut off from some others, in both directions or one
-    split: float = 0.0  # the nodes are cut in two
+    split: float = 0.0  # the cluster is partitioned in two
     reset: float = 0.0  # the connections between two nodes break
-    # `join`, `leave`, `drain`, `weigh`: nodes come and go, and are given more or less to hold.
+    # `join`, `leave`, `drain`, `weigh`: membership and weight changes.
     join: float = 0.0
     leave: float = 0.0
     drain: float = 0.0
     weigh: float = 0.0
-    lag: float = 0.0  # what was agreed on does not come to a node for a while
-    depose: float = 0.0  # another node leads
+    lag: float = 0.0  # a node receives no log entries for a while
+    depose: float = 0.0  # the leader changes
     jump: float = 0.0
-    slow: float = 0.0  # everything takes long for a while
-    # For how many times as long as others wait for it a doomed node is away, at least and at most.
+    slow: float = 0.0  # network latency rises for a while
+    # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
-    durable: float = 0.3  # how likely a node's records outlast its crash
-    skew: float = 0.0  # how far a clock may be off the true time, seconds
-    nodes_max: int = 6  # how many nodes there may be
+    durable: float = 0.3  # probability that a node's records survive a crash
+    skew: float = 0.0  # maximum clock error in seconds
+    nodes_max: int = 6  # maximum cluster size
 
 
 class ClusterNemesis:
-    """Breaks and changes a cluster until it is told to stop, and then puts all right."""
+    """Injects faults and membership changes until stopped, then repairs everything."""
 
     def __init__(self, world: World, faults: ClusterFaults) -> None:
         self._world = world
@@ -63,11 +63,11 @@ class ClusterNemesis:
         self._strikes = Strikes(world.clock, world.random, kinds, self._pause, world.trace)
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         self._strikes.start()
 
     def stop(self) -> None:
-        """Put all right."""
+        """Stop injecting faults and repair all of them."""
         world = self._world
         self._strikes.stop()
         world.trace("everything is put right")
@@ -88,7 +88,7 @@ class ClusterNemesis:
         return self._random.choice(running) if running else None
 
     def _late(self) -> float:
-        """Return for how long something lasts, seconds: sometimes longer than others wait for it."""
+        """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
         return self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0))))
 
     # Nodes
@@ -130,7 +130,7 @@ class ClusterNemesis:
             victim.sleep()
             self._strikes.after(seconds, victim.wake)
 
-    # Ways
+    # Network
 
     def _isolate(self) -> None:
         victim = self._victim()
@@ -146,10 +146,10 @@ class ClusterNemesis:
         self._separate(numbers[:half], numbers[half:], one_way=False)
 
     def _separate(self, some: list[int], others: list[int], *, one_way: bool) -> None:
-        late = self._late()
-        self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {late:.3f} s")
+        duration = self._late()
+        self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {duration:.3f} s")
         wires = self._world.wires
-        self._strikes.after(late, wires.mend, wires.separate(some, others, one_way=one_way))
+        self._strikes.after(duration, wires.mend, wires.separate(some, others, one_way=one_way))
 
     def _reset(self) -> None:
         one, other = self._random.sample(list(self._world.hosts), 2)
@@ -198,15 +198,15 @@ class ClusterNemesis:
         if seats:
             self._random.choice(seats).propose(proposal(command)).addErrback(lambda _: None)
 
-    # What is agreed on, and when
+    # Log and clocks
 
     def _lag(self) -> None:
         victim = self._victim()
         if victim is not None:
-            late = self._random.uniform(0.05, 1.5)
-            self._world.trace(f"node {victim.number} hears nothing of the log for {late:.3f} s")
+            duration = self._random.uniform(0.05, 1.5)
+            self._world.trace(f"node {victim.number} hears nothing of the log for {duration:.3f} s")
             self._world.log.lagging.add(victim.number)
-            self._strikes.after(late, self._world.log.lagging.discard, victim.number)
+            self._strikes.after(duration, self._world.log.lagging.discard, victim.number)
 
     def _depose(self) -> None:
         self._world.log.depose()

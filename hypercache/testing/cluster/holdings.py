@@ -1,7 +1,7 @@
-"""What nodes were seen to hold, and what must therefore be there in the end.
+"""Records what each node was observed to hold, and derives what must exist at the end.
 
-A failover may lose what was not replicated yet. But what a node held that never died is there, or something later: whoever took its
-slots has it from it.
+A failover may lose unreplicated writes. But a version held by a node that never died must survive or be superseded, because that
+node hands it over with its slots.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ STORE = "default"
 
 
 class Held(msgspec.Struct, frozen=True, gc=False):
-    """What a node knows of a key."""
+    """A node's version of a key."""
 
-    stamp: int  # of the record, or of the deletion
-    value: bytes | None = None  # None where it is deleted
+    stamp: int  # of the record or the tombstone
+    value: bytes | None = None  # None if deleted
     deadline: int = 0  # Unix milliseconds; 0 for none
 
 
@@ -34,13 +34,13 @@ NOTHING = Held(0)
 
 
 class Holdings:
-    """What each start of each node was seen to hold of some keys."""
+    """The observed versions of some keys, per node and run."""
 
     def __init__(self, world: World, keys: Iterable[bytes]) -> None:
         self._world = world
         self._keys = [(key, slot_of(key)) for key in keys]
         self._seen: dict[tuple[int, int], dict[bytes, Held]] = {}
-        # By key, the write that all its holders had, and who these were.
+        # By key, the latest write that all replicas had, and those replicas.
         self._replicated: dict[bytes, tuple[int, frozenset[tuple[int, int]]]] = {}
 
     @property
@@ -53,23 +53,23 @@ class Holdings:
         return [key for key, of in self._keys if of == slot]
 
     def look(self) -> None:
-        """See what is held now."""
+        """Record what the nodes hold now."""
         for host in self._world.hosts.values():
             if host.alive:
                 self._look_at(host)
         self._note_replicated()
 
     def replicated(self, key: bytes) -> int:
-        """Return the number of a write that all holders of a key had; 0 where there was none, or none of these is one still."""
+        """Return the number of a write that all replicas of a key had, or 0 if none of them is still a live replica."""
         number, witnesses = self._replicated.get(key, (0, frozenset()))
         world = self._world
-        # Who has given the slot up does not count: others answer for what it had, and may die.
+        # Former replicas do not count: their data is now the responsibility of others, which may die.
         holders = world.table().replicas(slot_of(key), world.settings.replication.replicas)
         hosts = [(world.hosts[node], life) for node, life in witnesses if node in holders]
         return number if any(host.alive and host.lives == life for host, life in hosts) else 0
 
     def owed(self) -> dict[bytes, Held]:
-        """Return the latest that was seen of each key at a node that has not died since."""
+        """Return the latest version of each key observed on a node that has not died since."""
         found: dict[bytes, Held] = {}
         for host in self._world.hosts.values():
             if host.alive:
@@ -77,7 +77,7 @@ class Holdings:
         return found
 
     def held_at(self, host: Host, key: bytes) -> Held:
-        """Return what a node knows of a key."""
+        """Return a node's version of a key."""
         store = store_of(host)
         if store is None:
             return NOTHING
@@ -92,7 +92,7 @@ class Holdings:
         holds = self._world.table().replicas
         for key, slot in self._keys:
             if not held[key].stamp and host.number not in holds(slot, self._world.settings.replication.replicas):
-                # It has given the slot up: others answer for what it had, and may die.
+                # It has given up the slot: its data is now the responsibility of others, which may die.
                 seen.pop(key, None)
         _take_later(seen, held)
 

@@ -1,4 +1,4 @@
-"""A machine that a node runs on: what outlasts a start of the node, and what becomes of calls while it sleeps."""
+"""A simulated machine: the state that survives a node's restart, and call deferral while it is paused."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _UNCERTAIN_COUNT: Final = 3
 
 
 class KnownIdentity(msgspec.Struct):
-    """Who a node is: `hypercache.persistence.identity.Identity` without a file."""
+    """In-memory stand-in for `hypercache.persistence.identity.Identity`."""
 
     node_id: int
     boot: int = 0
@@ -31,21 +31,21 @@ class KnownIdentity(msgspec.Struct):
     forked: bool = False
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
-        """Belong to a cluster."""
+        """Record membership of a cluster."""
         self.cluster_id = cluster_id
         self.clustered = self.clustered or joined
 
     def give_way(self, rival: str) -> None:
-        """Know that another process runs as this node."""
+        """Record that another process runs as this node."""
         self.rival = rival
 
     def note_members(self) -> None:
-        """Know that there are other members."""
+        """Record that there are other members."""
         self.clustered = True
 
 
 class Kept(msgspec.Struct):
-    """What a disk has of a store: records (value, deadline, stamp), deletions, and the floor."""
+    """A store's contents on disk: records (value, deadline, stamp), tombstones and the floor."""
 
     records: dict[bytes, tuple[bytes, int, int]]
     buried: dict[bytes, int]
@@ -53,20 +53,20 @@ class Kept(msgspec.Struct):
 
 
 class Host:
-    """A machine. Its number is its node's id. A ``member`` is one of the founders; any other node joins them."""
+    """A machine, numbered with its node's id. A ``member`` is a founder of the cluster; other nodes join it."""
 
     def __init__(self, world: World, number: int, ahead: float, *, member: bool) -> None:
         self.number = number
-        self.ahead = ahead  # how far its clock is ahead of the true time, seconds
+        self.ahead = ahead  # clock offset from the true time, in seconds
         self.address = f"10.0.0.{number}:7379"
         self.identity = KnownIdentity(number)
         if member:
             self.identity.adopt_cluster(CLUSTER_ID, joined=True)
-        self.node: SimulatedNode | None = None  # the node; None while it does not run
-        self.lives = 0  # how often it was started
-        self.is_asleep = False  # nothing happens on it for now
-        self.applied = 0  # the last entry of the log whose state its disk has; 0 for none
-        self.left = False  # the cluster has let its node go, for good
+        self.node: SimulatedNode | None = None  # None while it is down
+        self.lives = 0  # number of starts
+        self.is_asleep = False  # whether it is paused
+        self.applied = 0  # the last log entry on its disk; 0 for none
+        self.left = False  # whether its node was permanently removed from the cluster
         self._world = world
         self._waiting: list[tuple[int, Callable[..., None], tuple[Any, ...]]] = []
         self._clock: NodeClock | None = None
@@ -74,22 +74,22 @@ class Host:
 
     @property
     def alive(self) -> bool:
-        """Whether its node runs, or would if the machine did not sleep."""
+        """Whether its node is up, even if paused."""
         return self.node is not None
 
     @property
     def is_running(self) -> bool:
-        """Whether its node does anything."""
+        """Whether its node is up and not paused."""
         return self.node is not None and not self.is_asleep
 
     def wall(self) -> float:
-        """Return what its clock shows, Unix seconds."""
+        """Return its wall clock time in Unix seconds."""
         return EPOCH_SECONDS + self._world.clock.seconds() + self.ahead
 
-    # Its node's lives
+    # Node life cycle
 
     def start(self) -> None:
-        """Start the node; it has what the disk has."""
+        """Start the node with the contents of the disk."""
         assert self.node is None
         self.lives += 1
         self.identity.boot += 1
@@ -101,12 +101,12 @@ class Host:
         self.node.start()
 
     def die(self, *, keeps: bool = False) -> None:
-        """End the node as by kill -9; ``keeps`` says that its disk has all that it held."""
+        """Kill the node, as with kill -9. With ``keeps``, all its records survive on disk."""
         if self.node is None:
             return
         assert self._clock is not None
         node, self.node = self.node, None
-        # That the last entries are committed may not be on the disk yet. What an earlier start found there is: no start knows less.
+        # The last commits may not be on disk yet. But a restart never finds less than an earlier one did.
         applied = node.control.applied
         self.applied = max(self.applied, min(applied, 1), applied - self._world.random.randrange(_UNCERTAIN_COUNT))
         self._disk = {name: _kept(store) for name, store in node.keyspace.stores.items()} if keeps else None
@@ -120,11 +120,11 @@ class Host:
                 end.vanish()
 
     def sleep(self) -> None:
-        """Let nothing happen here until `wake`."""
+        """Pause the machine until `wake`."""
         self.is_asleep = self.node is not None
 
     def wake(self) -> None:
-        """Let everything happen that has waited."""
+        """Resume, and run the deferred calls."""
         if not self.is_asleep:
             return
         self.is_asleep = False
@@ -133,7 +133,7 @@ class Host:
             self._world.clock.schedule(0.0, self._make, life, call, arguments)
 
     def hand(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Have something called on this machine, in this life of its node: in a turn of its own, when it is awake."""
+        """Schedule a call for the node's current run. It is deferred while the machine is paused."""
         if self.is_asleep:
             self._waiting.append((self.lives, call, arguments))
         else:
@@ -150,10 +150,10 @@ class Host:
         else:
             call(*arguments)
 
-    # What others reach of it
+    # Network
 
     def accept(self) -> Any:
-        """Return what a new connection is read by; None where nobody listens."""
+        """Return the protocol for an incoming connection, or None if the node is down."""
         return self.node.peering.peers.buildProtocol(None) if self.node is not None else None
 
 

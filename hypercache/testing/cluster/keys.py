@@ -1,7 +1,7 @@
-"""What may be read of a key that one client alone writes, one thing after the other, each with its number.
+"""Checks the reads of a key that has a single writer, whose writes are sequential and numbered.
 
-What a read may return follows from two numbers: the last write that was acknowledged before the read began, and the last one that
-was begun before it ended. Nothing may be older; and what was deleted, has expired or was flushed does not come back.
+A read must return a write between the last one acknowledged before the read began and the last one started before it ended.
+Deleted, expired or flushed values must not reappear.
 """
 
 from __future__ import annotations
@@ -15,64 +15,64 @@ import msgspec
 class Write(msgspec.Struct):
     """A SET or a DEL."""
 
-    begun: float  # when it was asked for, seconds
-    ended: float = inf  # when it was acknowledged; `inf` where it was not
+    begun: float  # start time in seconds
+    ended: float = inf  # time of the acknowledgement; `inf` for none
     deletes: bool = False  # whether it was a DEL
-    expires_from: float = inf  # when the record may be gone by its time to live, seconds
-    expires_until: float = inf  # when it must be gone
+    expires_from: float = inf  # earliest time at which the record may expire, in seconds
+    expires_until: float = inf  # time by which it must have expired
 
 
 class Flush(msgspec.Struct):
-    """A FLUSHALL, with the times that a write has."""
+    """A FLUSHALL, with times as in `Write`."""
 
     begun: float
     ended: float = inf
 
 
 class WrittenKey:
-    """One key."""
+    """The write history of one key."""
 
     def __init__(self, name: bytes, flushes: list[Flush], doubt: float) -> None:
         self.name = name
-        self.acknowledged = 0  # the number of the last write that was; 0 for none. The first is 1.
+        self.acknowledged = 0  # number of the last acknowledged write, from 1; 0 for none
         self._writes: list[Write] = []
-        self._flushes = flushes  # those of the whole run
-        self._doubt = doubt  # how far clocks are apart, seconds: so much earlier or later may a key expire
+        self._flushes = flushes  # shared by all keys
+        self._doubt = doubt  # clock skew in seconds, by which a key may expire early or late
 
     @property
     def begun(self) -> int:
-        """The number of the last write that was asked for."""
+        """The number of the last write started."""
         return len(self._writes)
 
     @property
     def latest(self) -> Write:
-        """The last write that was asked for."""
+        """The last write started."""
         return self._writes[-1]
 
     def begin(self, write: Write) -> int:
-        """Ask for a write; return its number."""
+        """Record the start of a write and return its number."""
         self._writes.append(write)
         return len(self._writes)
 
     def end(self, number: int, now: float) -> None:
-        """Note that a write was acknowledged."""
+        """Record that a write was acknowledged."""
         self.acknowledged = number
         self._writes[number - 1].ended = now
 
     def expire(self, lowest: int, ends: float) -> None:
-        """Note that whatever stands is given a time to live, which ends then: no earlier one counts any more.
+        """Record that the current value gets a TTL that ends at ``ends``, replacing any earlier TTL.
 
-        What stands is ``lowest`` or a later write; of those that were not acknowledged nobody knows.
+        The current value is that of write ``lowest`` or of any later one, since unacknowledged writes may have taken effect.
         """
         for write in self._since(lowest):
             write.expires_from = min(write.expires_from, ends)
             write.expires_until = inf
 
     def wrong(self, number: int | None, lowest: int, began: float, ended: float) -> str:
-        """Return what is wrong with a read, empty if nothing is.
+        """Describe what is wrong with a read, or return an empty string if it is valid.
 
-        ``number`` is the write whose value was read, None for no value. ``lowest`` is the last write that was acknowledged when the
-        read ``began``.
+        ``number`` is the write whose value was read, or None for no value. ``lowest`` is the last write acknowledged when the read
+        ``began``.
         """
         if number is None:
             return f"{self.name!r} is gone: {self._shown(lowest)}" if self.is_there(lowest, ended) else ""
@@ -88,7 +88,7 @@ class WrittenKey:
         return ""
 
     def is_there(self, lowest: int, ended: float) -> bool:
-        """Say whether the key was there for sure since a write was acknowledged, until a time in seconds."""
+        """Return whether the key certainly existed from the acknowledgement of write ``lowest`` until time ``ended``."""
         if not lowest:
             return False
         if any(write.deletes or write.expires_from <= ended + self._doubt for write in self._since(lowest)):
@@ -97,7 +97,7 @@ class WrittenKey:
         return not any(flush.ended >= began and flush.begun <= ended for flush in self._flushes)
 
     def may_be_there(self, lowest: int) -> bool:
-        """Say whether the key may have been there at some time since a write was acknowledged."""
+        """Return whether the key may have existed at some time since write ``lowest`` was acknowledged."""
         return any(not write.deletes for write in self._since(lowest))
 
     def _since(self, lowest: int) -> Iterator[Write]:

@@ -1,4 +1,4 @@
-"""A start of a node, wired as `hypercache.roles.node` does it: without a disk, and with a log that is a model."""
+"""A simulated node, wired as in `hypercache.roles.node` but without a disk and with a simulated Raft log."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _TABLE: Final = built_in_commands()
 
 
 class _NoClients:
-    """The door: its clients are `Connection`s, which need no looking after."""
+    """Empty stand-in for the client port. Simulated clients use `Connection` instead."""
 
     accepted = rejected = bytes_in = bytes_out = cut = paused = 0
 
@@ -47,14 +47,14 @@ class _NoClients:
         return 0
 
     def get(self, client_id: int) -> None:
-        """Nobody is known by a number."""
+        """Return None: there are no registered clients."""
 
     def reset_counters(self) -> None:
-        """Nothing is counted."""
+        """Do nothing: there are no counters."""
 
 
 class SimulatedNode:
-    """One start of a node."""
+    """One run of a node, from start to crash."""
 
     def __init__(self, world: World, host: Host, clock: NodeClock) -> None:
         settings, identity = world.settings_of(host), host.identity
@@ -116,11 +116,11 @@ class SimulatedNode:
         self._tending = Duty(self._tend, clock)
 
     def now_ms(self) -> int:
-        """Return its time, Unix milliseconds."""
+        """Return its time in Unix milliseconds."""
         return int(self._host.wall() * 1000)
 
     def fill(self, disk: Mapping[str, Kept]) -> None:
-        """Take what its disk had."""
+        """Load the records from its disk."""
         for name, kept in disk.items():
             store = self.keyspace.by_name(name, create=True)
             assert store is not None
@@ -131,18 +131,18 @@ class SimulatedNode:
                 store.apply_delete(key, stamp)
 
     def start(self) -> None:
-        """Join, or be there again."""
+        """Join or rejoin the cluster."""
         address: Any = _Address(self._host.address)
         self.peering.join(address, self._host.address)
         self._tending.start(_TEND_SECONDS, now=False)
 
     def end(self) -> None:
-        """Take no part any more: the process is gone."""
+        """Leave the Raft group because the process has died."""
         if self.control.consensus is not None:
             self.control.consensus.stop()
 
     def client(self, done: Callable[[Any], None]) -> Connection:
-        """Return a new client's connection; ``done`` takes each reply, an exception where it is an error."""
+        """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
         return Connection(self, self._clock, done)
 
     def _agreed(self, before: ControlState, state: ControlState) -> None:
@@ -158,7 +158,7 @@ class SimulatedNode:
 
 
 class Connection:
-    """A client's connection: one command after the other."""
+    """A client connection that runs one command at a time."""
 
     def __init__(self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None]) -> None:
         self._node = node
@@ -170,7 +170,7 @@ class Connection:
         self._busy = False
 
     def ask(self, *command: bytes) -> None:
-        """Have a command run."""
+        """Run a command."""
         self._feed(bulks(list(command)))
 
     def _ready(self) -> None:
@@ -190,7 +190,7 @@ class Connection:
 
 
 class _Address:
-    """Where a node listens."""
+    """A node's listening address."""
 
     def __init__(self, address: str) -> None:
         self.host, _, port = address.partition(":")

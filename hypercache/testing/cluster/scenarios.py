@@ -1,4 +1,4 @@
-"""Which scenario a seed of a simulated cluster stands for."""
+"""Scenarios of the cluster simulator, derived from seeds."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ _OUT_SECONDS: Final = 10.0
 
 
 class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is like."""
+    """The parameters of a run."""
 
-    weights: tuple[int, ...]  # of each founder, in virtual nodes
+    weights: tuple[int, ...]  # virtual nodes of each founder
     faults: ClusterFaults
-    strict: bool = False  # whether nobody may read anything old, or miss anything: no node dies, and none is held for dead
-    judged: bool = True  # whether reads are looked at: where it is not strict, no failover may lose what was replicated
-    sure: bool = False  # whether every command is answered, too, and not with an error
-    settings: tuple[str, ...] = ()  # of every node, ``section.key=value`` each
-    skew: float = 0.0  # how far clocks are off the true time, seconds
-    clients: int = 4  # how many ask at a time
-    keys: int = 12  # how many keys each of them writes
-    think: float = 0.1  # how long each waits between two operations, on the average, seconds
-    reads: float = 0.5  # how much of what is asked is a read
-    deletes: float = 0.2  # how much of the writes are deletions
-    ttl: float = 0.15  # how likely a write carries a time to live
-    flushes: float = 0.0  # how likely a write is a FLUSHALL
-    counts: bool = True  # whether somebody counts and lists all keys now and then
+    strict: bool = False  # whether stale reads are violations; only valid if no node dies or is declared dead
+    judged: bool = True  # whether reads are checked; if not strict, only against losing replicated writes
+    sure: bool = False  # whether every command must also succeed
+    settings: tuple[str, ...] = ()  # overrides for all nodes, each ``section.key=value``
+    skew: float = 0.0  # maximum clock error in seconds
+    clients: int = 4  # number of concurrent clients
+    keys: int = 12  # keys per client
+    think: float = 0.1  # mean think time between operations, in seconds
+    reads: float = 0.5  # fraction of operations that are reads
+    deletes: float = 0.2  # fraction of writes that are deletions
+    ttl: float = 0.15  # probability that a write has a TTL
+    flushes: float = 0.0  # probability that a write is a FLUSHALL
+    counts: bool = True  # whether a client periodically runs DBSIZE and SCAN
 
 
 ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
@@ -38,44 +38,44 @@ ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
 
 
 def cluster_scenario_of(seed: int) -> ClusterScenario:
-    """Return what the run of a number is like."""
+    """Return the scenario for a seed."""
     return (moves, deaths, partitions, hurries, mixed)[seed % 5](seed)
 
 
 def moves(seed: int) -> ClusterScenario:
-    """Nodes come and go as their operators wish, and clocks are apart: no client may notice anything."""
-    chance = random.Random(seed)
-    skew = chance.choice((0.0, 10.0))
+    """Operators add and remove nodes under clock skew. Clients must not notice anything."""
+    rng = random.Random(seed)
+    skew = rng.choice((0.0, 10.0))
     faults = only(
-        every=chance.choice((1.0, 3.0)),
+        every=rng.choice((1.0, 3.0)),
         **MOVES,
-        lag=chance.choice((0.0, 1.0)),
+        lag=rng.choice((0.0, 1.0)),
         depose=0.3,
         jump=0.5 if skew else 0.0,
-        slow=chance.choice((0.0, 0.5)),
+        slow=rng.choice((0.0, 0.5)),
         skew=skew,
     )
     return ClusterScenario(
-        weights=_weights(chance),
+        weights=_weights(rng),
         faults=faults,
         strict=True,
         sure=True,
-        settings=_settings(chance),
+        settings=_settings(rng),
         skew=skew,
-        flushes=chance.choice((0.0, 0.02)),
+        flushes=rng.choice((0.0, 0.02)),
     )
 
 
 def hurries(seed: int) -> ClusterScenario:
-    """Slots move all the time between few nodes, which hear of it late, while many write the same few keys."""
-    chance = random.Random(seed)
+    """Slots move constantly between a few lagging nodes while many clients write a few keys."""
+    rng = random.Random(seed)
     faults = only(every=0.5, weigh=4.0, drain=1.0, lag=2.0, slow=1.0)
     return ClusterScenario(
-        weights=(64, 128, 128, 64)[: chance.choice((3, 4))],
+        weights=(64, 128, 128, 64)[: rng.choice((3, 4))],
         faults=faults,
         strict=True,
         sure=True,
-        settings=_settings(chance),
+        settings=_settings(rng),
         clients=6,
         keys=4,
         think=0.03,
@@ -84,25 +84,25 @@ def hurries(seed: int) -> ClusterScenario:
 
 
 def deaths(seed: int) -> ClusterScenario:
-    """Nodes are killed, with and without their records, and some stay away for long."""
-    chance = random.Random(seed)
+    """Nodes are killed, with or without their records, and some stay down for a long time."""
+    rng = random.Random(seed)
     faults = only(
-        every=chance.choice((1.5, 4.0)),
+        every=rng.choice((1.5, 4.0)),
         crash=3.0,
         doom=1.0,
         nap=0.5,
-        durable=chance.choice((0.0, 0.5, 1.0)),
-        **(MOVES if chance.random() < 0.5 else {}),
+        durable=rng.choice((0.0, 0.5, 1.0)),
+        **(MOVES if rng.random() < 0.5 else {}),
     )
     return ClusterScenario(
-        weights=_weights(chance), faults=faults, settings=_settings(chance), flushes=chance.choice((0.0, 0.02)), counts=False
+        weights=_weights(rng), faults=faults, settings=_settings(rng), flushes=rng.choice((0.0, 0.02)), counts=False
     )
 
 
 def absences(seed: int) -> ClusterScenario:
-    """Nodes are away until others have their place and deletions are forgotten, and come back with all that they had.
+    """Nodes stay down until they are replaced and tombstones have expired, then return with their old data.
 
-    It takes two minutes and more until that has happened.
+    This takes at least two minutes of virtual time.
     """
     faults = only(every=random.Random(seed).choice((10.0, 20.0)), doom=1.0, durable=1.0, away=(8.0, 11.0))
     return ClusterScenario(
@@ -119,11 +119,11 @@ def absences(seed: int) -> ClusterScenario:
 
 
 def partitions(seed: int) -> ClusterScenario:
-    """Nodes are cut off from each other, for moments and for long, or sleep; each side goes on."""
-    chance = random.Random(seed)
-    skew = chance.choice((0.0, 10.0))
+    """Nodes are partitioned or paused, briefly or for long, and each side continues."""
+    rng = random.Random(seed)
+    skew = rng.choice((0.0, 10.0))
     faults = only(
-        every=chance.choice((1.5, 4.0)),
+        every=rng.choice((1.5, 4.0)),
         isolate=2.0,
         split=1.0,
         reset=2.0,
@@ -131,53 +131,53 @@ def partitions(seed: int) -> ClusterScenario:
         lag=0.5,
         jump=0.5 if skew else 0.0,
         skew=skew,
-        **(MOVES if chance.random() < 0.5 else {}),
+        **(MOVES if rng.random() < 0.5 else {}),
     )
     return ClusterScenario(
-        weights=_weights(chance),
+        weights=_weights(rng),
         faults=faults,
-        settings=(*_settings(chance), f"cluster.on_partition={chance.choice(('serve', 'serve', 'refuse'))}"),
+        settings=(*_settings(rng), f"cluster.on_partition={rng.choice(('serve', 'serve', 'refuse'))}"),
         skew=skew,
-        flushes=chance.choice((0.0, 0.02)),
+        flushes=rng.choice((0.0, 0.02)),
         judged=False,
         counts=False,
     )
 
 
 def mixed(seed: int) -> ClusterScenario:
-    """A bit of everything; each run leaves some kinds of faults out, so that others have more room."""
-    chance = random.Random(seed)
-    skew = chance.choice((0.0, 10.0))
-    weights: dict[str, Any] = {kind: 0.0 if chance.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS}
-    faults = ClusterFaults(every=chance.choice((1.0, 3.0)), skew=skew, durable=chance.choice((0.0, 0.5, 1.0)), **weights)
+    """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
+    rng = random.Random(seed)
+    skew = rng.choice((0.0, 10.0))
+    weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS}
+    faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(
-        weights=_weights(chance),
+        weights=_weights(rng),
         faults=faults,
-        settings=_settings(chance),
+        settings=_settings(rng),
         skew=skew,
-        flushes=chance.choice((0.0, 0.02)),
+        flushes=rng.choice((0.0, 0.02)),
         judged=False,
         counts=False,
     )
 
 
 def only(**given: Any) -> ClusterFaults:
-    """Return faults of the given kinds alone; what is no kind is a field of `ClusterFaults` too."""
+    """Return a `ClusterFaults` with only the given kinds enabled. Its other fields may be passed too."""
     return ClusterFaults(**dict.fromkeys(CLUSTER_FAULT_KINDS, 0.0) | given)
 
 
-def _weights(chance: random.Random) -> tuple[int, ...]:
-    return tuple(chance.choice((64, 128, 128)) for _ in range(chance.choice((3, 4, 5))))
+def _weights(rng: random.Random) -> tuple[int, ...]:
+    return tuple(rng.choice((64, 128, 128)) for _ in range(rng.choice((3, 4, 5))))
 
 
-def _settings(chance: random.Random) -> tuple[str, ...]:
-    """Return settings that have a node come to its bounds."""
+def _settings(rng: random.Random) -> tuple[str, ...]:
+    """Return settings that make a node reach its limits."""
     return (
         "resp.databases=1",
         "cluster.forward_timeout=3",
         f"raft.out_after={_OUT_SECONDS:g}",
-        f"replication.replicas={chance.choice((2, 3, 3))}",
-        f"replication.repair_interval={chance.choice((2, 8))}",
-        f"replication.outbox={chance.choice((8, 1000, 1000))}",
-        f"replication.window={chance.choice((1, 200))}",
+        f"replication.replicas={rng.choice((2, 3, 3))}",
+        f"replication.repair_interval={rng.choice((2, 8))}",
+        f"replication.outbox={rng.choice((8, 1000, 1000))}",
+        f"replication.window={rng.choice((1, 200))}",
     )

@@ -1,8 +1,8 @@
-"""One run of a whole cluster from one number: what happens, and what must hold.
+"""One seeded run of the cluster simulator, and its invariants.
 
-Clients read and write while nodes die, sleep, are cut off, come and go. Where none is ever held for dead, nobody may notice that.
-Always: in the end all replicas are equal soon, nobody else holds anything, nothing is lost that a node held which never died,
-nothing deleted or older is back, and whoever counts and lists the keys is told the same.
+Clients read and write while nodes die, pause, are partitioned, join and leave. If no node is ever declared dead, clients must not
+notice. In every run, the replicas must converge soon after the faults end, non-replicas must hold nothing, no version held by a
+surviving node may be lost, nothing deleted or older may reappear, and DBSIZE and SCAN must agree with the data.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 CLUSTER_SECONDS: Final = 25.0
 QUIET_SECONDS: Final = 30.0
-"""So long after everything is put right all replicas are equal."""
+"""Time after the repair of all faults within which the replicas must converge."""
 
 _MOVING_SECONDS: Final = 60.0
 _LOOK_SECONDS: Final = 1.0
@@ -38,7 +38,7 @@ def simulate_cluster(
     """Run one simulation.
 
     ``seconds`` of virtual time pass before all faults are repaired. By default the seed determines the scenario. ``traced`` records
-    every event from the beginning. Raises SimulationError if a promise is broken.
+    every event from the beginning. Raises SimulationError if an invariant is violated.
     """
     run = _Run(seed, scenario or cluster_scenario_of(seed))
     trace: Trace | None = None
@@ -52,7 +52,7 @@ def simulate_cluster(
 
 
 class _Run:
-    """A run."""
+    """One simulation run."""
 
     def __init__(self, seed: int, scenario: ClusterScenario) -> None:
         weights = scenario.weights
@@ -65,17 +65,17 @@ class _Run:
         self._broken = ""
 
     def play(self, seconds: float) -> None:
-        """Let things happen, put all right, and look at what came of it. Raises InvariantError where a promise broke."""
+        """Run the workload with faults, repair them, and check the result. Raises InvariantError on a violation."""
         world = self.world
         world.start()
-        # Everybody is linked, and has found everybody in sync.
+        # Let all nodes connect and see each other in sync.
         world.clock.advance(_LOOK_SECONDS)
         self.load.start()
         self._nemesis.start()
         self._pass(seconds)
         self._nemesis.stop()
         self.load.stop()
-        # What is moving goes on; what is quiet is counted from its end.
+        # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
         self._hold_against_what_was_seen()
@@ -85,7 +85,7 @@ class _Run:
         self._broken = self._broken or reason
 
     def _pass(self, seconds: float) -> None:
-        """Let time pass, and see what is held meanwhile."""
+        """Advance time, observing the nodes' data meanwhile."""
         end = self.world.clock.seconds() + seconds
         while self.world.clock.seconds() < end:
             self.world.clock.advance(min(_LOOK_SECONDS, end - self.world.clock.seconds()))
@@ -94,7 +94,7 @@ class _Run:
                 raise InvariantError(self._broken)
 
     def _wait(self, condition: Callable[[], str], seconds: float, what: str) -> None:
-        """Wait until a condition has nothing to say."""
+        """Wait until ``condition`` returns no complaint."""
         end = self.world.clock.seconds() + seconds
         while reason := condition():
             if self.world.clock.seconds() >= end:
@@ -102,7 +102,7 @@ class _Run:
             self._pass(_LOOK_SECONDS)
 
     def _is_settled(self) -> str:
-        """Say what is not as it should be of members and ring."""
+        """Describe what is unsettled in the membership or the ring, or return an empty string."""
         world = self.world
         state = world.log.state
         if state.plan is not None:
@@ -118,7 +118,7 @@ class _Run:
         return ""
 
     def _is_in_sync(self) -> str:
-        """Say what is not the same where it should be."""
+        """Describe a difference between replicas, or return an empty string."""
         world = self.world
         table = world.table()
         count = world.settings.replication.replicas
@@ -138,13 +138,13 @@ class _Run:
         return ""
 
     def _hold_against_what_was_seen(self) -> None:
-        """See that nothing is lost, or back."""
-        for key, owed in self._holdings.owed().items():
+        """Check that no observed version is lost and no deleted key is back."""
+        for key, expected in self._holdings.owed().items():
             held = self._latest(key)
-            if held.stamp >= owed.stamp or (held.value is None and (owed.value is None or self._has_expired(owed))):
+            if held.stamp >= expected.stamp or (held.value is None and (expected.value is None or self._has_expired(expected))):
                 continue
-            lost = "is back" if owed.value is None else "is lost"
-            raise InvariantError(f"{key!r} {lost}: {owed} was held by a node that never died, and {held} is there")
+            lost = "is back" if expected.value is None else "is lost"
+            raise InvariantError(f"{key!r} {lost}: {expected} was held by a node that never died, and {held} is there")
 
     def _latest(self, key: bytes) -> Held:
         return max((self._holdings.held_at(host, key) for host in self._hosts()), key=lambda held: held.stamp)
@@ -157,7 +157,7 @@ class _Run:
         return [host for host in self.world.hosts.values() if host.alive]
 
     def _ask_everybody(self) -> None:
-        """See that clients are told what is there."""
+        """Check that clients can read, count and scan the keys."""
         answered: list[bool] = []
         self.load.look(lambda: answered.append(True))
         end = self.world.clock.seconds() + _ANSWER_SECONDS

@@ -1,4 +1,4 @@
-"""Connections between nodes: bytes arrive in their order, wait while there is no way, and are lost with their connection alone."""
+"""Simulated TCP connections: bytes arrive in order, wait during a partition, and are lost only with their connection."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.testing.sim.clock import HeapClock
 
 _BUFFER_BYTES: Final = 128 * 1024
-"""So much may be on its way, or wait to be read, before the sender is told to pause."""
+"""Bytes in flight or unread above which the sender is paused."""
 
 _DIAL_SECONDS: Final = 1.0
 _RESENT_SECONDS: Final = 0.3
@@ -30,26 +30,26 @@ _PORT: Final = 7379
 
 
 class End:
-    """One end of a connection: what a link takes for its transport."""
+    """One end of a connection, used as a link's transport."""
 
     other: End
 
     def __init__(self, wires: Wires, host: Host, peer: Host) -> None:
         self.host = host
         self.peer = peer
-        self.protocol: Any = None  # what reads here
-        self.open = True  # whether anything comes or goes here yet
+        self.protocol: Any = None  # the protocol that reads from this end
+        self.open = True
         self._wires = wires
         self._producer: Any = None
         self._paused = False
         self._reading = True
-        # What waits for a way; what waits to be read; how much of what was sent is not read yet; when the last of it arrives.
+        # Data blocked by a partition; data waiting to be read; bytes sent but not yet read; arrival time of the last data sent.
         self._held: deque[bytes | None] = deque()
         self._unread: deque[bytes | None] = deque()
         self._on_its_way_bytes = 0
         self._arrival = 0.0
 
-    # What a link does with a transport
+    # Transport interface
 
     def write(self, data: bytes) -> None:
         """Send bytes."""
@@ -61,29 +61,29 @@ class End:
                 self._producer.pauseProducing()
 
     def loseConnection(self) -> None:
-        """Close it behind what was sent."""
+        """Close the connection after the data already sent."""
         if self.open:
             self._send(None)
 
     def abortConnection(self) -> None:
-        """Close it at once."""
+        """Close the connection immediately."""
         self.host.hand(self._end, error.ConnectionLost())
         self._wires.carry(self, None)
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Tell somebody when there is room, and when there is none."""
+        """Register a producer for flow control."""
         self._producer = producer
 
     def unregisterProducer(self) -> None:
-        """Tell nobody any more."""
+        """Unregister the producer."""
         self._producer = None
 
     def pauseProducing(self) -> None:
-        """Read nothing."""
+        """Stop reading."""
         self._reading = False
 
     def resumeProducing(self) -> None:
-        """Read on."""
+        """Resume reading."""
         self._reading = True
         if self._unread:
             self.host.hand(self._read)
@@ -92,34 +92,34 @@ class End:
         """Return the address of the other end."""
         return IPv4Address("TCP", self.peer.address.partition(":")[0], _PORT)
 
-    # What becomes of it
+    # Simulation interface
 
     def cut(self) -> None:
-        """Lose the connection, and what is on its way."""
+        """Drop the connection and the data in flight."""
         self.host.hand(self._end, error.ConnectionLost())
 
     def vanish(self) -> None:
-        """The node is gone: nobody is told here, and the other end hears of it where there is a way."""
+        """Close silently because the node has died. The other end notices unless it is partitioned."""
         if self.open:
             self.open = False
             self._wires.carry(self, None)
 
     def found_way(self) -> None:
-        """Send again what did not get through."""
+        """Retransmit the data that a partition blocked."""
         held, self._held = self._held, deque()
         for data in held:
             self._wires.carry(self, data, _RESENT_SECONDS)
 
     def arrives_at(self, time: float) -> float:
-        """Return when what is sent now arrives: behind all before it."""
+        """Return the arrival time of data sent now, which is never before that of earlier data."""
         self._arrival = max(self._arrival, time)
         return self._arrival
 
     def arrive(self, data: bytes | None) -> None:
-        """Take what the other end sent; None for its end."""
+        """Receive data from the other end; None means end of stream."""
         if not self.open:
             if data is not None and self.other.open:
-                # Nobody is there any more.
+                # This end is closed: reset the connection.
                 self._wires.carry(self, None)
             return
         self._unread.append(data)
@@ -143,7 +143,7 @@ class End:
             self.protocol.dataReceived(data)
 
     def was_read(self, size: int) -> None:
-        """Take note that the other end has read so many bytes."""
+        """Record that the other end has read ``size`` bytes."""
         self._on_its_way_bytes -= size
         if self._paused and self._on_its_way_bytes < _BUFFER_BYTES // 2:
             self._paused = False
@@ -161,19 +161,19 @@ class End:
 
 
 class Wires(Ways):
-    """All connections."""
+    """The simulated network and all its connections."""
 
     def __init__(self, clock: HeapClock, random: random.Random) -> None:
         super().__init__()
-        self.delay = 0.0005  # the shortest time on the way, seconds
-        self.jitter = 0.001  # how much longer it may be, seconds
-        self.carried = 0  # how much was sent, in pieces
-        self.ends: dict[End, None] = {}  # all that are open
+        self.delay = 0.0005  # minimum latency in seconds
+        self.jitter = 0.001  # maximum additional latency in seconds
+        self.carried = 0  # number of segments sent
+        self.ends: dict[End, None] = {}  # all open ends
         self._clock = clock  # the true time
-        self._random = random  # how long each thing takes
+        self._random = random  # source of delays
 
     def carry(self, end: End, data: bytes | None, more: float = 0.0) -> None:
-        """Bring what an end sends to the other one, where there is a way; None for its end."""
+        """Schedule the delivery of data to the other end. None means end of stream, and is dropped during a partition."""
         if data is None and self.is_cut(end.host.number, end.peer.number):
             return
         self.carried += 1
@@ -182,29 +182,29 @@ class Wires(Ways):
         self._clock.schedule(arrival - now, end.other.arrive, data)
 
     def connect(self, caller: Host, called: Host, factory: Any) -> Deferred[Any]:
-        """Open a connection; fires with the protocol that the factory makes for it."""
+        """Open a connection. Fires with the protocol that the factory builds."""
         connected: Deferred[Any] = Deferred()
         self._clock.schedule(self.delay * 2, self._connect, caller, called, factory, connected, caller.lives)
         return connected
 
     def reset(self, one: int, other: int) -> None:
-        """Break the connections between two nodes; both are told, and what is on its way is lost."""
+        """Reset the connections between two nodes. Both notice, and data in flight is lost."""
         for end in list(self.ends):
             if {end.host.number, end.peer.number} == {one, other}:
                 end.cut()
 
     def mend(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Let bytes pass again between some nodes."""
+        """Heal the partition between some pairs of nodes."""
         super().mend(pairs)
         self._find_ways()
 
     def heal(self) -> None:
-        """Let bytes pass again between all nodes."""
+        """Heal all partitions."""
         self.cut.clear()
         self._find_ways()
 
     def ended(self, end: End) -> None:
-        """Forget an end."""
+        """Unregister a closed end."""
         self.ends.pop(end, None)
 
     def _find_ways(self) -> None:
@@ -252,7 +252,7 @@ def _errback(connected: Deferred[Any], reason: Exception) -> None:
 
 @implementer(IStreamClientEndpoint)
 class Endpoint:
-    """What a node dials another one with. ``called`` returns the other one, None where nobody has the address."""
+    """Client endpoint on the simulated network. ``called`` returns the target host, or None for an unknown address."""
 
     def __init__(self, wires: Wires, caller: Host, called: Callable[[], Host | None]) -> None:
         self._wires = wires

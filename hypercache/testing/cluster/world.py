@@ -1,4 +1,4 @@
-"""What a simulated cluster is made of: its clock, its machines, what lies between them, and what they agree on."""
+"""The environment of a simulated cluster: clock, machines, network and shared log."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ _GOODBYE_SECONDS: Final = 2.0
 class World:
     """A cluster in virtual time.
 
-    ``weights`` has the virtual nodes of each founder, ``ahead`` how far its clock is ahead, in seconds. ``overrides`` are settings
-    of every node, ``section.key=value`` each.
+    ``weights`` has each founder's number of virtual nodes, and ``ahead`` its clock offset in seconds. ``overrides`` are settings
+    for all nodes, each ``section.key=value``.
     """
 
     def __init__(self, seed: int, weights: Sequence[int], ahead: Sequence[float], overrides: Iterable[str] = ()) -> None:
@@ -37,7 +37,7 @@ class World:
         self.wires = Wires(self.clock, self.random)
         self.log = AgreedLog(self.clock, self.random, self._reaches)
         self.leaving: set[int] = set()
-        self.tracer: Callable[[str], None] | None = None  # called with a sentence for what happens; None for nobody
+        self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines, by the ids of their nodes.
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, 1)}
         self._table: SlotTable | None = None
@@ -63,18 +63,18 @@ class World:
         return host
 
     def host_at(self, address: str) -> Host | None:
-        """Return the machine that has an address."""
+        """Return the machine with an address."""
         return next((host for host in self.hosts.values() if host.address.startswith(f"{address}:")), None)
 
     def settings_of(self, host: Host) -> Settings:
-        """Return the settings of a node: a newcomer is told whom to join."""
+        """Return a node's settings. A joining node gets the others' addresses."""
         if host.number <= self._founders:
             return self.settings
         others = tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
         return msgspec.structs.replace(self.settings, cluster=msgspec.structs.replace(self.settings.cluster, join=others))
 
     def table(self) -> SlotTable:
-        """Return who holds which slot, as it was agreed on last."""
+        """Return the slot table of the latest committed ring."""
         state = self.log.state
         ring = state.ring
         if self._table is None or self._table_of is not ring:
@@ -82,7 +82,7 @@ class World:
         return self._table
 
     def let_go(self, host: Host) -> None:
-        """End a node that is no member any more, in good order."""
+        """Shut down a removed node gracefully."""
         self.trace(f"node {host.number} has left")
         host.left = True
         assert host.node is not None
@@ -90,16 +90,16 @@ class World:
         self.clock.schedule(_GOODBYE_SECONDS, host.die)
 
     def command_failed(self, command: str, failure: Exception) -> None:
-        """End the run: a command failed by a bug."""
+        """End the run because a command raised an exception."""
         raise AssertionError(f"{command} failed") from failure
 
     def trace(self, text: str) -> None:
-        """Note an event."""
+        """Trace an event."""
         if self.tracer is not None:
             self.tracer(text)
 
     def _reaches(self, one: int, other: int) -> bool:
-        """Whether two nodes run and hear each other."""
+        """Return whether two nodes are running and connected in both directions."""
         hosts, wires = self.hosts, self.wires
         return hosts[one].is_running and hosts[other].is_running and not wires.is_cut(one, other) and not wires.is_cut(other, one)
 

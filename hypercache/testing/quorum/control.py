@@ -1,7 +1,7 @@
-"""A model of the control plane: a log of what was committed, its leader, and how both come to the nodes.
+"""Model of the control plane: the committed log, its leader, and their delivery to the nodes.
 
-The log is what a real group would have agreed on. A leader may be replaced without knowing it: it still has its log, and
-rounds that it began before.
+The log is what a real Raft group would have committed. A leader may be deposed without knowing it: it keeps its old log, and
+completes the confirmation rounds that it started earlier.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from hypercache.testing.quorum.world import Envelope, World
 
 CONTROL: Final = 1 << 16
-"""What the control plane is called where a node's id is asked for."""
+"""The control plane's pseudo node id."""
 
 STORE: Final = "simulated"
 START_SECONDS: Final = 1000.0
 EPOCH_MS: Final = 1_700_000_000_000
-"""What clocks show at the start: that of intervals, and about those of the nodes."""
+"""Initial readings of the monotonic clock and, approximately, of the nodes' wall clocks."""
 
 _PUSH_SECONDS: Final = 0.4
 _SILENCE_SECONDS: Final = 0.8
@@ -46,27 +46,27 @@ class Register(msgspec.Struct, frozen=True, gc=False):
 
 
 class Synced(msgspec.Struct, frozen=True, gc=False):
-    """A node holds all that it should, or asks to be passed over (`hypercache.cluster_state.commands.MemberLevel`)."""
+    """A node reports that it is in sync, or asks not to be made primary (`hypercache.cluster_state.commands.MemberLevel`)."""
 
     boot: int
     level: bool
 
 
 class ReadyFor(msgspec.Struct, frozen=True, gc=False):
-    """A node is ready for a plan, in a version of the ring."""
+    """A node is ready for a plan, as of a ring version."""
 
     plan: int
     version: int
 
 
 class Entries(msgspec.Struct, frozen=True, gc=False):
-    """The log up to an index has come."""
+    """Delivers the log up to an index."""
 
     upto: int
 
 
 class Lists(SlotTable):
-    """The nodes of each slot, drawn where a ring would have computed them; slots that no key is in have none."""
+    """A slot table with explicit replica lists instead of a ring. Slots without keys have none."""
 
     __slots__ = ()
 
@@ -78,7 +78,7 @@ class Lists(SlotTable):
         sizes = (SLOTS - len(lists), *(1 for _ in lists))
         super().__init__(members, max(map(len, lists.values()), default=1), 0, ((), *lists.values()), sizes, tuple(places))
 
-    # Others of the same members are not the same.
+    # Tables with the same members may differ here, so compare by identity.
     __eq__ = object.__eq__
     __hash__ = object.__hash__
 
@@ -86,12 +86,12 @@ class Lists(SlotTable):
 class Committed(msgspec.Struct, frozen=True):
     """The control plane as of one entry."""
 
-    state: ControlState  # what nodes are told of it; each entry is a version of the ring
-    table: Lists  # who holds each slot
-    pending: Lists | None  # who is to hold it by the plan that is under way
+    state: ControlState  # the state that nodes see; each entry is a new ring version
+    table: Lists  # the replicas of each slot
+    pending: Lists | None  # the target table of the running plan
     plan: int  # the entry that began the plan; 0 for none
-    acting: Mapping[int, Acting]  # who acts for each slot
-    when_ms: int  # when it was committed, Unix milliseconds
+    acting: Mapping[int, Acting]  # each slot's primary, replicas and epoch
+    when_ms: int  # commit time in Unix milliseconds
 
     def __str__(self) -> str:
         members = {node: (str(member.state), member.boot, member.is_in_sync) for node, member in self.members.items()}
@@ -100,7 +100,7 @@ class Committed(msgspec.Struct, frozen=True):
 
     @property
     def index(self) -> int:
-        """The entry."""
+        """The entry's index."""
         return self.state.ring_version
 
     @property
@@ -110,18 +110,18 @@ class Committed(msgspec.Struct, frozen=True):
 
     @property
     def made(self) -> int:
-        """The entry with which the store last began anew."""
+        """The index at which the store was last recreated."""
         return self.state.stores[STORE].created_index
 
     def view(self, own_id: int, before: View | None) -> View:
-        """Return the ring as a node acts on it, which had another one before."""
+        """Return a node's `View` of this state, given its previous view."""
         live = {node for node, member in self.members.items() if member.may_be_primary}
         there = {node for node, member in self.members.items() if member.lives}
         return View(self.table, own_id, live, syncing=there - live, pending=self.pending, version=self.index, before=before)
 
 
 class Leader:
-    """Who leads, or believes so: what leases are granted by (`hypercache.replication.quorum.lease_service.Log`)."""
+    """A current or deposed leader that grants leases (`hypercache.replication.quorum.lease_service.Log`)."""
 
     leads = True
     leader = CONTROL
@@ -129,13 +129,13 @@ class Leader:
     def __init__(self, control: Control, world: World) -> None:
         self._control = control
         self._world = world
-        self.upto: int | None = None  # how much of the log it has; None for all
-        self.replaced: float | None = None  # when it was replaced, seconds; None while it leads
+        self.upto: int | None = None  # the last entry that it has; None for all
+        self.replaced: float | None = None  # when it was deposed, in seconds; None while it leads
         self.desk = LeaseDesk(self, seconds=LEASE_SECONDS, clock=world.clock)
 
     @property
     def state(self) -> ControlState:
-        """What is agreed on, as far as it knows."""
+        """The latest state that it knows."""
         return self._control.log[-1 if self.upto is None else self.upto].state
 
     @property
@@ -146,7 +146,7 @@ class Leader:
     last_control_index = applied
 
     def read(self) -> Deferred[None]:
-        """Confirm that it leads, by a round that begins now."""
+        """Confirm its leadership with a round that starts now."""
         read: Deferred[None] = Deferred()
         world = self._world
         world.clock.schedule(world.random.uniform(*_ROUND_SECONDS), self._end_round, read, world.clock.seconds())
@@ -160,12 +160,12 @@ class Leader:
 
 
 class Control:
-    """The log, and who leads."""
+    """The control plane's log and leader."""
 
     def __init__(self, world: World, lists: Mapping[int, tuple[int, ...]], nodes: tuple[int, ...]) -> None:
         self._world = world
         self.log = [Committed(ControlState(replicas=max(map(len, lists.values()))), Lists(lists), None, 0, {}, EPOCH_MS)]
-        self.misled: frozenset[int] = frozenset()  # nodes that hear a leader which was replaced
+        self.misled: frozenset[int] = frozenset()  # nodes that still follow a deposed leader
         self._leader = self._former = Leader(self, world)
         self._ready: dict[int, ReadyFor] = {}
         self._silent: dict[int, float] = {}
@@ -174,15 +174,15 @@ class Control:
 
     @property
     def state(self) -> Committed:
-        """Return what was committed last."""
+        """Return the last committed entry."""
         return self.log[-1]
 
     def start(self) -> None:
-        """Begin to look after the nodes."""
+        """Start the periodic check of the nodes."""
         self._world.clock.schedule(_PUSH_SECONDS, self._look)
 
     def depose(self, misled: frozenset[int]) -> None:
-        """Replace the leader; some nodes go on hearing the old one."""
+        """Replace the leader. The ``misled`` nodes keep following the old one."""
         self._former = self._leader
         self._former.upto = len(self.log) - 1
         self._former.replaced = self._world.clock.seconds()
@@ -190,13 +190,13 @@ class Control:
         self.misled = misled
 
     def enlighten(self) -> None:
-        """Let all hear the leader."""
+        """Make all nodes follow the current leader."""
         self.misled = frozenset()
 
-    # What nodes say
+    # Messages from nodes
 
     def receive(self, node: int, envelope: Envelope) -> None:
-        """Take a message of a node."""
+        """Handle a node's message."""
         leader = self._former if node in self.misled else self._leader
         message = envelope.message
         if isinstance(message, LeaseRequest):
@@ -219,30 +219,30 @@ class Control:
             self._end_plan()
 
     def shun(self, node: int) -> None:
-        """Hold a node for down, whether it is or not; it is up again as soon as it is heard."""
+        """Mark a node as down, even if it is not. It is marked up again once it is heard from."""
         member = self.state.members[node]
         if member.lives:
             self._commit(replace(member, state=MemberState.DOWN))
 
     def empty(self) -> None:
-        """Have the store begin anew."""
+        """Recreate the store, empty."""
         self._commit(anew=True)
 
     # Plans
 
     def propose(self, lists: Mapping[int, tuple[int, ...]]) -> None:
-        """Begin a plan: the slots' new lists."""
+        """Start a plan with new replica lists for some slots."""
         state = self.state
         if not state.plan:
             self._commit(planned=Lists({slot: acting.active for slot, acting in state.acting.items()} | dict(lists)))
 
     def abort(self) -> None:
-        """End the plan, where one is pending, without effect."""
+        """Abort the running plan, if any."""
         if self.state.plan:
             self._commit(given_up=True)
 
     def _end_plan(self) -> None:
-        """Carry the plan out once all who live are ready for it; what was said of another version of the ring is void."""
+        """Complete the plan once all live nodes are ready for it. Reports for another ring version do not count."""
         state = self.state
         ready = ReadyFor(state.plan, state.index)
         living = [node for node, member in state.members.items() if member.lives]
@@ -293,7 +293,7 @@ class Control:
             self._world.send(CONTROL, node, Entries(upto))
 
     def _look(self) -> None:
-        """See who is there, and send the log to those who lack some of it."""
+        """Detect failed and recovered nodes, and send the log to lagging ones."""
         world = self._world
         now = world.clock.seconds()
         for number, node in world.nodes.items():

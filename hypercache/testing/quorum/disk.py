@@ -1,4 +1,4 @@
-"""The disk of a simulated node: what is held becomes durable a while later, and a crash leaves that, or a part of what followed."""
+"""Disk of a simulated node. Data becomes durable after a delay; a crash keeps that, and perhaps some later data."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from hypercache.testing.quorum.world import World
 
 KEYS: Final = {slot_of(b"{%c}" % tag): tuple(b"{%c}%d" % (tag, number) for number in range(3)) for tag in b"abc"}
-"""The keys that there are, by slot."""
+"""All keys of the simulation, by slot."""
 
 
 class Image(msgspec.Struct, frozen=True):
-    """What a node held at one moment: records, or the stamps of their deletions; how level slots were; and of which store."""
+    """A node's state at one moment: records or tombstone stamps, synced epochs, and the store's creation index."""
 
     records: Mapping[bytes, Record | int]
     levels: Mapping[int, int]
@@ -31,7 +31,7 @@ class Image(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, node: DataNode) -> Image:
-        """Return what is held now."""
+        """Capture a node's current state."""
         store, levels = node.store, node.levels
         records = {key: store.record(key) or store.tombstone(key) for keys in KEYS.values() for key in keys}
         return cls({key: held for key, held in records.items() if held}, {slot: levels.level(slot) for slot in KEYS}, node.made)
@@ -41,9 +41,9 @@ _EMPTY: Final = Image({}, {}, 0)
 
 
 class DataDisk:
-    """A disk (`hypercache.replication.quorum.contracts.Keeping`): each sync makes durable what was held when it began.
+    """A disk (`hypercache.replication.quorum.contracts.Keeping`). Each sync makes the state at its start durable.
 
-    `World.disk` says how long a sync may take, and 0 that all is durable at once.
+    `World.disk` is the maximum duration of a sync; 0 makes everything durable immediately.
     """
 
     def __init__(self, node: DataNode, world: World) -> None:
@@ -53,15 +53,15 @@ class DataDisk:
         self._syncing = False
         self._waiting: list[Callable[[bool], None]] = []
 
-    # As a node has it
+    # Node interface
 
     @property
     def waits(self) -> bool:
-        """Whether anything is waited for."""
+        """Whether acknowledgements wait for the disk."""
         return bool(self._world.disk)
 
     def wait(self, done: Callable[[bool], None]) -> bool:
-        """Have ``done`` called when all that is held by now is durable; return whether it will be."""
+        """Call ``done`` once the current state is durable. Return False, without calling it, if there is no wait."""
         if not self._world.disk:
             return False
         self._waiting.append(done)
@@ -74,12 +74,12 @@ class DataDisk:
         return self._found.levels if self._found.made == created else {}
 
     def keep(self, store: str, levels: SlotViews) -> None:
-        """All that there is is kept."""
+        """Do nothing: an `Image` always includes the synced epochs."""
 
-    # What a crash leaves
+    # Crash and recovery
 
     def begin(self, keyspace: Keyspace) -> None:
-        """Begin a life with what is there."""
+        """Load the recovered state at the start of a run."""
         found = self._next = self._durable = self._found
         self._syncing = False
         self._waiting.clear()
@@ -96,22 +96,22 @@ class DataDisk:
             keyspace.end_filling()
 
     def settle(self) -> None:
-        """Have all that is held by now."""
+        """Make the current state durable immediately."""
         self._durable = self._next = Image.of(self._node)
 
     def crash(self, *, durable: bool, stale: bool) -> None:
-        """Leave all that was durable, and what chance has it of the rest; else a part that proves nothing, or nothing."""
-        chance = self._world.random
+        """Choose what a crash leaves: all durable data and a random part of the rest, a stale subset, or nothing."""
+        rng = self._world.random
         now = Image.of(self._node)
         if durable and not self._world.disk:
             self._found = now
         elif durable:
-            # How level records are is written behind them, and that nothing is proved of a slot any more before.
+            # Synced epochs are written after their records, but the loss of an epoch is written before them.
             torn = {slot: level if level <= now.levels.get(slot, 0) else 0 for slot, level in self._durable.levels.items()}
             written = Image(now.records, torn, now.made) if self._durable.made == now.made else now
-            self._found = chance.choice((self._durable, self._durable, self._next, written, now))
+            self._found = rng.choice((self._durable, self._durable, self._next, written, now))
         elif stale:
-            self._found = Image({key: held for key, held in now.records.items() if chance.random() < 0.5}, {}, now.made)
+            self._found = Image({key: held for key, held in now.records.items() if rng.random() < 0.5}, {}, now.made)
         else:
             self._found = _EMPTY
 

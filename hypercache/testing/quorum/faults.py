@@ -1,4 +1,4 @@
-"""What goes wrong in a simulated data plane, and when: drawn from the seed, each fault with its end."""
+"""Seeded faults for the quorum simulator. Every fault is eventually repaired."""
 
 from __future__ import annotations
 
@@ -33,39 +33,39 @@ _LATE_SECONDS: Final = ((0.1, 3.0), (2.0, 5.0), (4.0, 9.0))
 
 
 class DataFaults(msgspec.Struct, frozen=True, kw_only=True):
-    """What may go wrong, and how often: weights; 0 for never."""
+    """Relative frequency of each fault; 0 for never."""
 
-    every: float = 1.0  # seconds between two faults, on the average
-    crash: float = 2.0  # a node dies and starts again
-    sleep: float = 1.0  # a node sleeps
+    every: float = 1.0  # mean seconds between faults
+    crash: float = 2.0  # a node dies and restarts
+    sleep: float = 1.0  # a node pauses
     isolate: float = 2.0  # a node is cut off from the others, from the control plane, or from all; in both directions or one
-    split: float = 1.0  # the nodes are cut in two
-    shun: float = 1.0  # a node is held for down though it is not
-    lag: float = 1.0  # the log does not come to a node for a while; perhaps nothing of the others does
-    plan: float = 2.0  # a plan begins, or one is given up
-    depose: float = 0.7  # the control plane's leader is replaced, and some do not hear of it
-    storm: float = 0.5  # the network loses and doubles a lot
+    split: float = 1.0  # the cluster is partitioned in two
+    shun: float = 1.0  # a live node is marked down
+    lag: float = 1.0  # a node receives no log entries for a while, and may be partitioned too
+    plan: float = 2.0  # a rebalancing plan starts or is aborted
+    depose: float = 0.7  # the control plane's leader is replaced, and some nodes do not notice
+    storm: float = 0.5  # the network drops and duplicates many messages
     jump: float = 0.5  # a wall clock jumps
-    blackout: float = 0.5  # several nodes, or all, lose power at once; their disks have what they had
+    blackout: float = 0.5  # several or all nodes lose power at once; their disks survive
     empty: float = 0.5  # a client empties the store
-    # `usurp`, `relay`, `flap`, `handover`, `renew`: several in a row (`dataplane_stories.Stories`).
+    # `usurp`, `relay`, `flap`, `handover`, `renew`: scripted sequences of faults (`Stories`).
     usurp: float = 0.5
     relay: float = 0.5
     flap: float = 0.5
     handover: float = 0.5
     renew: float = 0.3
-    durable: float = 0.5  # how likely a node's records outlast its crash
-    kind: float = 0.9  # how likely a crash that loses records is only allowed where the others of its slots are well
-    naps: float = 0.01  # how likely a node falls asleep between reading a value and answering
-    cuts: float = 0.0  # how likely the power goes just when a write is answered
-    # `loss`, `doubling`, `stray`: what the network does all the time.
+    durable: float = 0.5  # probability that a node's records survive a crash
+    kind: float = 0.9  # probability that a crash loses records only if a majority of each slot still has them
+    naps: float = 0.01  # probability that a node pauses between reading a value and replying
+    cuts: float = 0.0  # probability of a power cut just as a write is acknowledged
+    # `loss`, `doubling`, `stray`: the network's baseline fault rates.
     loss: float = 0.0
     doubling: float = 0.0
     stray: float = 0.0
 
 
 class DataNemesis:
-    """Breaks things until it is told to stop, and then puts all right."""
+    """Injects faults until stopped, then repairs everything."""
 
     def __init__(self, world: World, faults: DataFaults, replicas: int) -> None:
         self._world = world
@@ -84,11 +84,11 @@ class DataNemesis:
         network.loss, network.doubling, network.stray = faults.loss, faults.doubling, faults.stray
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         self._strikes.start()
 
     def stop(self) -> None:
-        """Put all right."""
+        """Stop injecting faults and repair all of them."""
         self._strikes.stop()
         world = self._world
         world.calm = True
@@ -109,7 +109,7 @@ class DataNemesis:
         return self._random.uniform(*self._random.choice(_LATE_SECONDS))
 
     def _victim(self) -> DataNode:
-        """Return a node; more often than not one that serves."""
+        """Return a random node, preferring primaries."""
         nodes = list(self._world.nodes.values())
         serving = [node for node in nodes if node.epochs]
         return self._random.choice(serving if serving and self._random.random() < 0.6 else nodes)
@@ -133,12 +133,12 @@ class DataNemesis:
         self._world.empty()
 
     def _is_spare(self, node: DataNode) -> bool:
-        """Whether all slots of a node have a majority that holds everything without it."""
+        """Return whether each of a node's slots has an in-sync majority without it."""
         world = self._world
         for slot, acting in world.control.state.acting.items():
             for nodes in (acting.active, acting.planned):
-                well = [other for other in nodes if other != node.id and world.nodes[other].levels.level(slot) >= acting.epoch]
-                if node.id in nodes and len(well) <= len(nodes) // 2:
+                in_sync = [other for other in nodes if other != node.id and world.nodes[other].levels.level(slot) >= acting.epoch]
+                if node.id in nodes and len(in_sync) <= len(nodes) // 2:
                     return False
         return True
 
@@ -149,11 +149,11 @@ class DataNemesis:
     def _sleep(self) -> None:
         node = self._victim()
         node.sleep()
-        late = self._late()
-        self._end(late, node.wake)
+        duration = self._late()
+        self._end(duration, node.wake)
         if self._random.random() < 0.5:
             others = [other for other in self._world.nodes if other != node.id]
-            self._end(late + 2.0, self._world.network.mend, self._world.network.separate([node.id], others))
+            self._end(duration + 2.0, self._world.network.mend, self._world.network.separate([node.id], others))
 
     def _isolate(self) -> None:
         node, random = self._victim(), self._random
@@ -177,15 +177,15 @@ class DataNemesis:
     def _lag(self) -> None:
         world, node = self._world, self._victim()
         world.lagging.add(node.id)
-        late = self._late()
-        self._end(late, world.lagging.discard, node.id)
+        duration = self._late()
+        self._end(duration, world.lagging.discard, node.id)
         if self._random.random() < 0.5:
             others = [other for other in world.nodes if other != node.id]
-            self._end(late, world.network.mend, world.network.separate([node.id], others))
+            self._end(duration, world.network.mend, world.network.separate([node.id], others))
         if self._random.random() < 0.5:
             world.shunned.add(node.id)
             world.control.shun(node.id)
-            self._end(late, world.shunned.discard, node.id)
+            self._end(duration, world.shunned.discard, node.id)
 
     def _shun(self) -> None:
         world, node = self._world, self._victim()
@@ -205,7 +205,7 @@ class DataNemesis:
             if random.random() < 0.6:
                 nodes = list(world.nodes)
                 random.shuffle(nodes)
-                # Most plans leave most in place; some leave nobody.
+                # Most plans keep most replicas; some replace all.
                 stay = [node for node in acting.active if random.random() < 0.6]
                 fresh = [node for node in nodes if node not in stay]
                 new = (stay + fresh)[: self._replicas]
@@ -220,12 +220,12 @@ class DataNemesis:
             return
         misled = {node for node in world.nodes if self._random.random() < 0.3} | {self._victim().id}
         world.control.depose(frozenset(misled))
-        late = self._late()
-        self._end(late, world.control.enlighten)
+        duration = self._late()
+        self._end(duration, world.control.enlighten)
         if self._random.random() < 0.6:
-            # The old leader and those who hear it are on one side of a cut.
+            # Put the old leader's followers on one side of a partition.
             others = [node for node in world.nodes if node not in misled]
-            self._end(late, world.network.mend, world.network.separate(misled, others))
+            self._end(duration, world.network.mend, world.network.separate(misled, others))
 
     def _storm(self) -> None:
         network = self._world.network

@@ -1,4 +1,4 @@
-"""Clients of a simulated data plane, and the history of what they were told."""
+"""Clients of the quorum simulator, and their operation history."""
 
 from __future__ import annotations
 
@@ -24,33 +24,33 @@ _EMPTYING_SECONDS: Final = 6.0
 
 
 class DataLoad:
-    """Clients that each ask for one thing after the other, of a node that takes itself for the key's primary."""
+    """Clients that each send one operation at a time to a node that believes it is the key's primary."""
 
     def __init__(self, world: World, scenario: DataScenario) -> None:
         self.history = History(world.clock.seconds)
         self.answered = 0
-        self.open: set[int] = set()  # operations of the last look that are not answered
+        self.open: set[int] = set()  # unanswered operations of the final read
         self._world = world
         self._scenario = scenario
         self._active = True
         self._values = 0
         self._emptyings = 0
-        # Whose operation it is; an operation that is not in here has ended.
+        # The client of each operation in progress.
         self._waiting: dict[int, int] = {}
         world.expires = self._expires
         world.empty = self.empty
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Start the clients."""
         for client in range(self._scenario.clients):
             self._later(client)
 
     def stop(self) -> None:
-        """Ask nothing more."""
+        """Stop sending operations."""
         self._active = False
 
     def look(self) -> None:
-        """Read every key once more."""
+        """Read every key one last time."""
         for slot, keys in KEYS.items():
             if slot in self._world.control.state.acting:
                 for key in keys:
@@ -58,7 +58,7 @@ class DataLoad:
                     self.open.add(self._begin(_LAST, primary, slot, key, ("get",)))
 
     def empty(self) -> None:
-        """Have the store emptied; that is answered once who serves a slot has heard of it."""
+        """Flush the store. The operation completes once the primaries of all slots have applied it."""
         world = self._world
         self._emptyings += 1
         client = _FIRST_EMPTYING - self._emptyings
@@ -94,19 +94,19 @@ class DataLoad:
         random, scenario = self._world.random, self._scenario
         slot = random.choice(list(self._world.control.state.acting))
         call: Call
-        chance = random.random()
+        roll = random.random()
         if random.random() < scenario.reads:
             call = ("get",)
-        elif chance < 0.4:
+        elif roll < 0.4:
             self._values += 1
             call = ("set", b"%d" % (self._values * 1000))
             if random.random() < scenario.ttl:
                 call += (random.randrange(200, 4000),)
-        elif chance < 0.8:
+        elif roll < 0.8:
             call = ("incr", 1)
         else:
             call = ("delete",)
-        # Who asks a node that sleeps is busy for long; not all should be.
+        # A request to a paused node blocks its client for a long time, so keep those rare.
         asleep = random.random() < _ASLEEP_CHANCE
         nodes = [node for node in self._world.nodes.values() if node.is_running or (asleep and node.alive)]
         believers = [node for node in nodes if slot in node.epochs]
@@ -157,5 +157,5 @@ class DataLoad:
             self._later(client)
 
     def _expires(self, key: bytes) -> None:
-        # It may take effect now, later or never; a reader must not see it come and go.
+        # Model expiry as a delete of unknown outcome: it may happen now, later or never, but the key must not come back.
         self.history.begin(_EXPIRY, key, ("delete",))

@@ -1,7 +1,6 @@
-"""A simulated node of the data plane: its lives, its links, and the commands of its clients.
+"""A node of the quorum simulator: its life cycle, links and client commands.
 
-What it does for its slots, as their primary and as a replica, is `hypercache.replication.quorum.manager.QuorumStores`, as in any
-node.
+The primary and replica logic is the real `hypercache.replication.quorum.manager.QuorumStores`.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _ASKED: Final[dict[Any, str]] = {QuorumCompare: "compare", QuorumWrite: "write",
 
 
 class DataLink:
-    """A link of a start of a node to one of another node, or to the control plane; stands for `net.peers.protocol.PeerLink`."""
+    """A link from one run of a node to another node's run or the control plane. Stands in for `net.peers.protocol.PeerLink`."""
 
     def __init__(self, world: World, node: DataNode, to: int, boot: int) -> None:
         self.boot = boot
@@ -59,36 +58,36 @@ class DataLink:
         self._node = node
         self._to = to
         self._number = 0
-        # By number: when it was asked, seconds, and who takes the answer.
+        # Pending requests by number: send time in seconds, and callback.
         self._asked: dict[int, tuple[float, Callable[[int, Any], None]]] = {}
 
     def ask(self, message: Any, answered: Callable[[int, Any], None], *, timeout: float) -> None:
-        """Ask something; who is not answered for long takes the link for lost."""
+        """Send a request. If it stays unanswered for too long, the node drops the link."""
         self._number += 1
         self._asked[self._number] = self._node.quorum.seconds(), answered
         self._world.send(self._node.id, self._to, message, self._number)
 
     def send(self, message: Any) -> None:
-        """Say something that has no answer."""
+        """Send a one-way message."""
         self._world.send(self._node.id, self._to, message)
 
     @property
     def is_asking(self) -> bool:
-        """Whether something is not answered yet."""
+        """Whether any request is pending."""
         return bool(self._asked)
 
     def answered(self, number: int, answer: Any) -> None:
-        """Take an answer; one that comes twice counts once."""
+        """Handle a response, ignoring duplicates."""
         _, sink = self._asked.pop(number, (0.0, None))
         if sink is not None:
             sink(number, answer)
 
     def is_silent(self, now: float) -> bool:
-        """Whether something that was asked is not answered since long ago."""
+        """Return whether a request has been pending for too long."""
         return any(now - asked > _SILENCE_SECONDS for asked, _ in self._asked.values())
 
     def lose(self) -> None:
-        """Be no more: nothing is answered."""
+        """Close the link and fail all pending requests."""
         self.usable = False
         asked, self._asked = self._asked, {}
         for number, (_, sink) in asked.items():
@@ -96,29 +95,29 @@ class DataLink:
 
 
 class DataNode(Sink):
-    """A node, over all its lives."""
+    """A node, across all its restarts."""
 
-    leader = CONTROL  # whom it asks for leases
-    clock: NodeClock  # its reactor; another one in each life
+    leader = CONTROL  # the node that grants its leases
+    clock: NodeClock  # its reactor; replaced at each start
     keyspace: Keyspace
     quorum: QuorumStores
 
     def __init__(self, node_id: int, world: World) -> None:
         self.id = node_id
-        self.boot = 0  # how often it was started
+        self.boot = 0  # number of starts
         self.applied = 0  # the last entry that it has applied
         self.alive = self.asleep = False
-        self.disk = DataDisk(self, world)  # what outlasts a crash
+        self.disk = DataDisk(self, world)  # survives crashes
         self._world = world
         self._random = random.Random(world.random.getrandbits(32))
         self._rate = 1.0 + self._random.uniform(-_RATE_ERROR, _RATE_ERROR)
         self._ahead_ms = self._random.randint(-_SKEW_MS, _SKEW_MS)
         self._backlog: list[Callable[[], None]] = []
 
-    # Life
+    # Life cycle
 
     def _wire(self) -> None:
-        """Hold nothing, and know of nobody."""
+        """Create fresh, empty components."""
         rng, world = self._random, self._world
         own: Any = self
         clock = self.clock = NodeClock(world.clock, rate=self._rate, run=self.enter)
@@ -140,20 +139,20 @@ class DataNode(Sink):
         )
         self.quorum.keeping = own.disk
         self.quorum.opened = lambda: self.keyspace.own_slots(self._owned)
-        # No node leads, so the desk that it would ask is none of its own.
+        # No node is ever the leader, so the local lease service is never used.
         self.quorum.wants_lease = LeaseKeeper(self.quorum, self.boot, own, own, link_to=self.links.get, seconds=LEASE_SECONDS).look
         changes.add(self, received=False)
         self._state = ControlState()
         self._deleted: set[bytes] = set()
 
     def start(self, *, founding: bool = False) -> None:
-        """Begin a life with what the last one left."""
+        """Start the node with what its disk holds."""
         self.boot += 1
         self.alive, self.asleep = True, False
         self._wire()
         self.disk.begin(self.keyspace)
         log = self._world.control.log
-        # The last entries that were committed are no more than that to the next start.
+        # The last applied entries may not be on disk, so the new run starts slightly earlier.
         self.applied = 0 if founding else max(1, self.applied - 1 - self._random.randrange(3))
         self._apply(log[0 if founding else self.applied + 1 : 3 if founding else self.applied + 2])
         if founding:
@@ -161,9 +160,9 @@ class DataNode(Sink):
         self.clock.callLater(self._random.random() * _LOOK_SECONDS, self._look)
 
     def die(self, *, durable: bool, stale: bool) -> None:
-        """End this life.
+        """Crash the node.
 
-        ``durable``: whether all that was acknowledged is found again. ``stale``: otherwise, whether some of it is.
+        With ``durable``, all acknowledged writes survive. Otherwise, with ``stale``, some of them do.
         """
         if self.alive:
             self._world.trace(f"{self.id} dies, {'durable' if durable else 'stale' if stale else 'empty'}")
@@ -173,18 +172,18 @@ class DataNode(Sink):
             self.clock.stop()
 
     def sleep(self) -> None:
-        """Stop doing anything; what comes meanwhile waits."""
+        """Pause the node. Events wait until it wakes."""
         self.asleep = self.alive
 
     def wake(self) -> None:
-        """Go on."""
+        """Resume the node."""
         self.asleep = False
         backlog, self._backlog = self._backlog, []
         for call in backlog:
             self.enter(call)
 
     def enter(self, call: Callable[[], None]) -> None:
-        """Let something happen on the node, later where it sleeps."""
+        """Run a call on the node, or defer it while the node is paused."""
         if self.asleep:
             self._backlog.append(call)
         elif self.alive:
@@ -193,48 +192,48 @@ class DataNode(Sink):
 
     @property
     def is_running(self) -> bool:
-        """Whether it lives and is awake."""
+        """Whether it is alive and not paused."""
         return self.alive and not self.asleep
 
     @property
     def is_asking(self) -> bool:
-        """Whether it has asked for a lease and has no answer yet."""
+        """Whether a lease request is pending."""
         return self.alive and self.links[CONTROL].is_asking
 
     def wall_ms(self) -> int:
-        """Return what its wall clock shows, Unix milliseconds."""
+        """Return its wall clock time in Unix milliseconds."""
         since = self._world.clock.seconds() - START_SECONDS
         return EPOCH_MS + int(since * self._rate * 1000) + self._ahead_ms
 
     def jump(self) -> None:
-        """Let the wall clock show another time."""
+        """Make the wall clock jump."""
         self._ahead_ms = self._random.randint(-_SKEW_MS, _SKEW_MS)
 
-    # Its part in the store
+    # Store state
 
     @property
     def store(self) -> Store:
-        """Its records."""
+        """Its store."""
         return self.quorum.stores[STORE].store
 
     @property
     def made(self) -> int:
-        """The entry with which the store began whose records these are."""
+        """The creation index of the store that it holds."""
         return self.quorum.stores[STORE].created
 
     @property
     def levels(self) -> SlotViews:
-        """How level they are."""
+        """The synced epochs of its slots."""
         return self.quorum.stores[STORE].levels
 
     @property
     def primary(self) -> QuorumPrimary:
-        """What it does for the slots that it is the primary of."""
+        """Its primary-side component."""
         return self.quorum.stores[STORE].primary
 
     @property
     def epochs(self) -> Mapping[int, Epoch]:
-        """How far it is with these slots."""
+        """The epoch state of the slots of which it is the primary."""
         return self.primary.epochs if self.alive else {}
 
     def _owned(self, store: Store) -> bytearray | None:
@@ -242,17 +241,17 @@ class DataNode(Sink):
         return None if part is None else part.primary.owned
 
     def serves(self, slot: int) -> bool:
-        """Whether it would run commands on a slot now, but for its lease."""
+        """Return whether it would run commands on a slot now, ignoring its lease."""
         return self.is_running and bool(self.primary.owned[slot])
 
     def digest(self, slot: int) -> int:
-        """Return a number for all that is held of a slot."""
+        """Return the digest of a slot."""
         return digest_of(self.store, slot)
 
-    # What it sees and says
+    # Messages
 
     def _look(self) -> None:
-        """See to the links, and tell the control plane how this node is (`hypercache.cluster.reconciler`)."""
+        """Maintain the links, and report this node's state to the control plane (`hypercache.cluster.reconciler`)."""
         self.clock.callLater(_LOOK_SECONDS, self._look)
         world, quorum = self._world, self.quorum
         for other, node in world.nodes.items():
@@ -265,7 +264,7 @@ class DataNode(Sink):
                 del self.links[other]
                 link.lose()
                 if node.alive and self.id in node.links:
-                    # A link ends at both ends.
+                    # Close the other end too.
                     node.links[self.id].usable = False
         control = self.links[CONTROL]
         member = self._state.members[self.id]
@@ -280,7 +279,7 @@ class DataNode(Sink):
             control.send(ReadyFor(plan, self.applied))
 
     def receive(self, sender: int, envelope: Envelope) -> None:
-        """Take what the network brings."""
+        """Handle a message from the network."""
         if self.alive and envelope.boot_to == self.boot:
             self.enter(partial(self._take, sender, envelope))
 
@@ -293,7 +292,7 @@ class DataNode(Sink):
             if link is not None and link.boot == envelope.boot:
                 link.answered(envelope.number, message)
         elif self._world.pace and not self._world.calm and isinstance(message, QuorumPull) and message.kind == LEVEL_PULL:
-            # Its turn comes when the records of others have been sent.
+            # Simulate waiting in line after other nodes' transfers.
             self.clock.callLater(self._random.random() * self._world.pace, self._answer, sender, envelope)
         else:
             self._answer(sender, envelope)
@@ -318,14 +317,14 @@ class DataNode(Sink):
     # Commands
 
     def execute(self, call: Call, key: bytes, slot: int, done: Callable[[object, str | None], None]) -> None:
-        """Run a client's command; ``done`` takes its result, and the error line where it has none."""
+        """Run a client's command. ``done`` gets the result and an error reply or None."""
         quorum, world = self.quorum, self._world
         if not self.serves(slot) or not quorum.holds_lease():
             done(None, "CLUSTERDOWN")
             return
         result = self._run(key, call)
         if self._random.random() < world.naps:
-            # It is stopped between taking the value and looking at its lease.
+            # Pause between reading the value and checking the lease.
             world.nap(self)
         self.enter(partial(self._hold, call, key, partial(done, result)))
 
@@ -336,7 +335,7 @@ class DataNode(Sink):
             done(None)
 
     def _run(self, key: bytes, call: Call) -> object:
-        """Return what a command answers."""
+        """Run a command on the store and return its result."""
         store = self.store
         before, value = store.record(key), store.get(key)
         if before is not None and value is None:
@@ -357,7 +356,7 @@ class DataNode(Sink):
         return True
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Take note of what expires: that is what nobody has deleted (`Sink`)."""
+        """Report keys that vanished without a client's delete as expired (`Sink`)."""
         for key in whole:
             if key not in self._deleted and store.record(key) is None:
                 self._world.expires(key)
@@ -365,5 +364,5 @@ class DataNode(Sink):
 
 
 def _stand_in(**attributes: Any) -> Any:
-    """Return what has these attributes of something larger."""
+    """Return a stub with these attributes."""
     return SimpleNamespace(**attributes)
