@@ -277,6 +277,7 @@ MOVED: Final = {
     "routing.emptying": "routing.flush",
     "routing.everywhere": "routing.scatter_gather",
     "routing.reply_room": "routing.reply_budget",
+    "scripting.calls": "scripting.translation",
     "storage": "storage_tier",
     "storage.asking": "storage_tier.client",
     "storage.backends": "storage_tier.backends.registry",

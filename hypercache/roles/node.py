@@ -235,6 +235,7 @@ class NodeService(Role):
         server.wall = lambda: time.time_ns() // 1000
         server.aside.clock = self._reactor
         server.scripting.seconds = self._reactor.seconds
+        server.scripting.warn = lambda text: _log.warn("{text}", text=text)
         server.scripting.write_log = log_of_scripts
         server.saving = self.persistence
         if self.settings.resp.users_file:

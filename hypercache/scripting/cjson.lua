@@ -5,7 +5,7 @@ local tools = ...
 local next, rawget, select, tonumber, tostring, type = next, rawget, select, tonumber, tostring, type
 local byte, char, find, format, gsub, lower, sub = string.byte, string.char, string.find, string.format, string.gsub, string.lower, string.sub
 local concat, floor, huge = table.concat, math.floor, math.huge
-local fail, expected = tools.fail, tools.expected
+local fail, expected, ordered = tools.fail, tools.expected, tools.ordered
 
 local INT_MAX = 2 ^ 31 - 1
 local null = newproxy()
@@ -76,7 +76,7 @@ local function write_table(value, settings, depth)
     end
     return '[' .. concat(pieces, ',') .. ']'
   end
-  for key, content in next, value do
+  for key, content in ordered(value) do
     local name
     if type(key) == 'number' then
       name = '"' .. number_text(key, settings) .. '"'

@@ -95,7 +95,7 @@ local function pack(value, level)
     end
     pieces[1] = head(count, 0x90, 15, 0xDC, 0xDD)
   else
-    for key, content in next, value do
+    for key, content in tools.ordered(value) do
       pieces[#pieces + 1] = pack(key, level + 1)
       pieces[#pieces + 1] = pack(content, level + 1)
     end

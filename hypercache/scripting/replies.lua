@@ -2,9 +2,9 @@
 
 local tools = ...
 
-local error, next, rawget, tonumber, tostring, type = error, next, rawget, tonumber, tostring, type
+local error, rawget, tonumber, tostring, type = error, rawget, tonumber, tostring, type
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
-local concat = table.concat
+local concat, ordered = table.concat, tools.ordered
 
 -- Deeper than this no reply goes. Redis ends where its stack does.
 local DEPTH_MAX = 2000
@@ -176,7 +176,7 @@ local shapes = {
   end},
   {'map', 'table', function(map, depth)
     local pieces, count = {}, 0
-    for key, value in next, map do
+    for key, value in ordered(map) do
       pieces[2 * count + 2], pieces[2 * count + 3] = write(key, depth), write(value, depth)
       count = count + 1
     end
@@ -185,7 +185,7 @@ local shapes = {
   end},
   {'set', 'table', function(set, depth)
     local pieces = {''}
-    for key in next, set do
+    for key in ordered(set) do
       pieces[#pieces + 1] = write(key, depth)
     end
     pieces[1] = format(outer == 2 and '*%d\r\n' or '~%d\r\n', #pieces - 1)

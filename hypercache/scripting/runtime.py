@@ -1,4 +1,8 @@
-"""Lua 5.1 with what Redis puts into it, and nothing else within reach (``sandbox.lua``)."""
+"""Lua 5.1 with what Redis puts into it, and nothing else within reach (``sandbox.lua``).
+
+The interpreter is LuaJIT 2.1 with the compiler off and the FFI never loaded. It is maintained, unlike Lua 5.1.5, and it switches to
+hashing whole strings when they collide. ``translation.py`` and ``lua51.lua`` cover its differences from Lua 5.1.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +10,20 @@ import hashlib
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+import lupa
 import msgspec
-from lupa import lua51
+from lupa import luajit21
 
 from hypercache.core import COMPILED
 from hypercache.errors import HyperCacheError
 from hypercache.limits import MIB, SCRIPT_MEMORY_SLACK_BYTES
-from hypercache.scripting.calls import with_callers
 from hypercache.scripting.numbers import FUNCTIONS
+from hypercache.scripting.translation import translate
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_PARTS: Final = ("replies", "registering", "cjson", "cmsgpack", "struct", "bits")
+_PARTS: Final = ("order", "lua51", "replies", "registering", "cjson", "cmsgpack", "struct")
 _ARGUMENTS_MAX_COUNT: Final = 200
 """With more of them, they are handed over in tables: Lua's stack is bounded."""
 
@@ -81,7 +86,7 @@ class Runtime:
 
     def __init__(self, host: Host, *, version: str, seed: int, memory: int) -> None:
         self._memory = memory
-        self._lua = lua = lua51.LuaRuntime(
+        self._lua = lua = luajit21.LuaRuntime(
             encoding=None,
             unpack_returned_tuples=True,
             attribute_handlers=(_no_attributes, _no_attributes),
@@ -101,18 +106,20 @@ class Runtime:
             "log": host.log,
             "name": host.name,
             "sha1hex": sha1hex,
-            "with_callers": with_callers,
+            "translate": translate,
             "version": version.encode(),
             "version_number": major << 16 | minor << 8 | patch,
             "seed": seed,
             "memory": memory / 1024,
         }
-        self.stage = _stage_of(lua, memory, provided)  # where the compiled core runs scripts; None where it cannot
+        # Where the compiled core runs scripts, or None; and why not, if there is a compiled core.
+        self.stage, self.slow_reason = _stage_of(lua, memory, provided)
         parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _PARTS})
         world = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
         self._compile, self._run, self._run_many = world[b"compile"], world[b"run"], world[b"run_many"]
         self._library, self._keep, self._let_go = world[b"library"], world[b"keep"], world[b"let_go"]
-        lua.gccollect()
+        self._collect = world[b"collect"]
+        self._collect()
         self._own_bytes = self._used()
 
     @property
@@ -126,7 +133,7 @@ class Runtime:
     def has_room(self, size: int) -> bool:
         """Say whether a text of so many bytes can be handed over; where it could not, the process would end."""
         if self._used() + size > self._memory:
-            self._lua.gccollect()
+            self._collect()
         return bool(self._used() + size <= 2 * self._memory)
 
     def known(self, body: Any, *, named: bool, is_plain: bool, reads_only: bool) -> Any:
@@ -165,7 +172,7 @@ class Runtime:
             raise ScriptError(_NO_MEMORY)
         try:
             return function(text, *arguments)
-        except lua51.LuaError:
+        except luajit21.LuaError:
             raise ScriptError(_NO_MEMORY) from None
 
     def run(self, script: Any, protocol: int, keys: int, arguments: Sequence[bytes], *, named: bool) -> Any:
@@ -184,7 +191,7 @@ class Runtime:
                 return self._run(script, protocol, named, keys, *arguments)
             table = self._lua.table_from
             return self._run_many(script, protocol, named, table(arguments[:keys]), table(arguments[keys:]))
-        except lua51.LuaError:
+        except luajit21.LuaError:
             # Lua had none left for saying so itself.
             return _REFUSAL
 
@@ -194,18 +201,21 @@ def sha1hex(text: bytes) -> bytes:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
-def _stage_of(lua: Any, memory: int, provided: dict[str, Any]) -> Any:
-    """Have the compiled core let into a world; return where it runs scripts then, None where it cannot."""
+def _stage_of(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, str]:
+    """Have the compiled core let into a world; return where it runs scripts then, or None and the reason."""
     if not COMPILED:
-        return None
+        return None, ""
     from hypercache.core import _compiled
 
     # Lua's own loader is what hands a function written in C the world's state.
     enter = lua.globals()[b"package"][b"loadlib"](_compiled.__file__.encode(), b"luaopen_hypercache")
-    stage = None if isinstance(enter, tuple) else _compiled.stage_for(lua51.__file__, memory)
-    if stage is not None:
-        provided["enter"] = enter
-    return stage
+    if isinstance(enter, tuple):
+        return None, f"lupa {lupa.__version__} cannot load the compiled core: {_shown(enter[1])}"
+    stage = _compiled.stage_for(luajit21.__file__, memory)
+    if stage is None:
+        return None, f"this build of lupa {lupa.__version__} does not export Lua's C functions; install its wheel"
+    provided["enter"] = enter
+    return stage, ""
 
 
 def _chunk(lua: Any, part: str) -> Any:

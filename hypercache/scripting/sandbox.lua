@@ -8,11 +8,15 @@
 
 local host, parts = ...
 
-local create, resume, sethook, getinfo = coroutine.create, coroutine.resume, debug.sethook, debug.getinfo
+-- Machine code would never call the interrupt.
+jit.off()
+jit.flush()
+
+local sethook, getinfo = debug.sethook, debug.getinfo
 local error, getmetatable, loadstring, next, pcall = error, getmetatable, loadstring, next, pcall
 local rawget, rawset, select, setfenv, setmetatable, tostring = rawget, rawset, select, setfenv, setmetatable, tostring
 local type, unpack, xpcall = type, unpack, xpcall
-local byte, concat, dump, floor = string.byte, table.concat, string.dump, math.floor
+local concat, floor = table.concat, math.floor
 local format, gsub, sub = string.format, string.gsub, string.sub
 local collect, insert, tonumber = collectgarbage, table.insert, tonumber
 local nowhere = _G
@@ -20,12 +24,14 @@ local nowhere = _G
 local OWN = '=hypercache/'
 local READ_ONLY = 'Attempt to modify a readonly table'
 local PERIOD = 10000
+-- `pairs` visits tables of up to this many keys in a fixed order. It sorts the keys first, even if the loop ends early.
+local ORDERED_KEYS_MAX = 128
 
 -- Errors
 
 -- Say whether a level of the stack is none of the script's.
 local function is_own(at)
-  return at.what == 'tail' or sub(at.source, 1, #OWN) == OWN
+  return at.currentline <= 0 or sub(at.source, 1, #OWN) == OWN
 end
 
 -- Raise an error as functions written in C do: the message begins with the place in the script that called them.
@@ -36,7 +42,7 @@ local function fail(message)
     level = level + 1
     at = getinfo(level, 'Sl')
   end
-  if at and at.currentline > 0 then
+  if at then
     message = at.short_src .. ':' .. at.currentline .. ': ' .. message
   end
   error(message, 0)
@@ -56,7 +62,7 @@ end
 local function explained(fault)
   local level = 2
   local at = getinfo(level, 'Sl')
-  while at and (at.what == 'C' or is_own(at)) do
+  while at and is_own(at) do
     level = level + 1
     at = getinfo(level, 'Sl')
   end
@@ -65,7 +71,8 @@ local function explained(fault)
     if message ~= fault and at then
       message = at.short_src .. ':' .. at.currentline .. ': ' .. message
     end
-    fault = {err = 'ERR ' .. tostring(message)}
+    message = gsub(tostring(message), '^%S+ (attempt to yield across )(C%-call boundary)$', '%1metamethod/%2')
+    fault = {err = 'ERR ' .. message}
   end
   if at then
     fault.source, fault.line = at.source, at.currentline
@@ -109,11 +116,19 @@ end
 
 local FULL = 'ERR the script takes too much memory'
 
+-- Collect all garbage. A collection only halves LuaJIT's buffer for building strings, so repeat while that frees much.
+local function collect_all()
+  repeat
+    local before = collect('count')
+    collect()
+  until collect('count') > before * 0.9
+end
+
 local function is_full()
   if collect('count') <= host.memory then
     return false
   end
-  collect()
+  collect_all()
   return collect('count') > host.memory * 0.9
 end
 
@@ -142,7 +157,7 @@ local function tick()
     -- From now on with each line: a script that catches errors must not go on for ever.
     was_ended = true
     sethook(tick, 'l')
-    if not is_own(getinfo(2, 'S')) then
+    if not is_own(getinfo(2, 'Sl')) then
       error({err = fault}, 0)
     end
   end
@@ -150,23 +165,28 @@ end
 
 -- Functions of Lua that differ
 
-local basics = {}
+local ordered = parts.order()
+local tools = {fail = fail, expected = expected, ordered = ordered}
+local standard, nesting = parts.lua51(tools)
+
 local globals = {
-  assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs, rawequal = rawequal, select = select, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall, _VERSION = _VERSION,
+  assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs, rawequal = rawequal, select = select,
+  tonumber = standard.tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
 }
 local front = setmetatable({}, {__index = globals, __newindex = read_only})
 hidden[front] = globals
 
-local function settled(done, fault, ...)
-  if not done and type(fault) == 'table' then
+local function settled(depth, done, ...)
+  nesting.restore(depth)
+  if done then
+    return true, ...
+  end
+  local fault = ...
+  if type(fault) == 'table' then
     local message = fault.err
     if type(message) == 'string' or type(message) == 'number' then
       return false, message
     end
-  end
-  if done then
-    return true, fault, ...
   end
   return false, plain(fault)
 end
@@ -176,7 +196,22 @@ function globals.pcall(...)
   if select('#', ...) == 0 then
     return
   end
-  return settled(pcall(...))
+  return settled(nesting.depth(), pcall(...))
+end
+
+function globals.xpcall(...)
+  local body, handler = ...
+  if select('#', ...) < 2 then
+    fail("bad argument #2 to 'xpcall' (value expected)")
+  end
+  return nesting.restore(nesting.depth(), xpcall(body, function(fault)
+    -- For an error of the interrupt, the handler would run with interrupts off, and nothing could end it.
+    if was_ended then
+      return fault
+    end
+    nesting.enter()
+    return (handler(fault))
+  end))
 end
 
 function globals.next(value, key)
@@ -192,7 +227,7 @@ function globals.pairs(value)
   elseif hidden[value] then
     return globals.next, value, nil
   end
-  return next, value, nil
+  return ordered(value, ORDERED_KEYS_MAX)
 end
 
 function globals.rawget(value, key)
@@ -229,16 +264,17 @@ function globals.setmetatable(value, meta)
   return setmetatable(value, meta)
 end
 
--- What is compiled already is not taken: it could do anything.
+-- Bytecode is refused: it could do anything.
 local function compiled(text, name)
-  if byte(text) == 27 then
-    return nil, format('%s:1: unexpected symbol near \'char(27)\'', (name:gsub('^[@=]', '')))
+  local checked, translated = host.translate(text)
+  local chunk, fault = loadstring(checked, name, 't')
+  if chunk and translated ~= checked then
+    chunk, fault = loadstring(translated, name, 't')
   end
-  local chunk, fault = loadstring(text, name)
   if not chunk then
-    return nil, fault
+    return nil, (gsub(fault, "(malformed number near '.*[iIlLuU%d])z'$", "%1'"))
   end
-  return setfenv(loadstring(host.with_callers(dump(chunk)), name), front)
+  return setfenv(chunk, front)
 end
 
 function globals.loadstring(text, name)
@@ -274,52 +310,13 @@ end
 
 -- Its libraries
 
-local function copied(library)
-  local copy = {}
-  for name, value in next, library do
-    copy[name] = value
-  end
-  return copy
-end
-
-local tables = copied(table)
-tables.setn = nil
+local tables = standard.table
 
 function tables.insert(value, ...)
   if hidden[value] or type(value) ~= 'table' then
     changeable('insert', value)
   end
   return insert(value, ...)
-end
-
-local coroutines = copied(coroutine)
-
--- A coroutine has no interrupt by itself.
-function coroutines.create(body)
-  if type(body) ~= 'function' then
-    expected('create', 1, 'function', body)
-  end
-  local routine = create(body)
-  sethook(routine, tick, '', PERIOD)
-  return routine
-end
-
-local function passed_on(done, ...)
-  if not done then
-    local fault = ...
-    if type(fault) == 'string' then
-      fail(fault)
-    end
-    error(fault, 0)
-  end
-  return ...
-end
-
-function coroutines.wrap(body)
-  local routine = coroutines.create(body)
-  return function(...)
-    return passed_on(resume(routine, ...))
-  end
 end
 
 -- The generator of drand48(3), so that a seed gives what it gives with Redis. Its number is kept in two halves of 24 bits.
@@ -340,7 +337,7 @@ local function whole(name, place, value)
   return number < 0 and -floor(-number) or floor(number)
 end
 
-local maths = copied(math)
+local maths = standard.math
 
 function maths.random(...)
   local count, first, last = select('#', ...), ...
@@ -370,7 +367,6 @@ end
 
 -- What commands answer, and what scripts do
 
-local tools = {fail = fail, expected = expected}
 local replies, register = parts.replies(tools, host), parts.registering(tools, host)
 local reply_to, value_of = replies.reply_to, replies.value_of
 local invoke, invoke_all = host.invoke, host.invoke_all
@@ -508,15 +504,20 @@ end
 -- The globals
 
 local libraries = {
-  redis = redis, string = copied(string), table = tables, math = maths, coroutine = coroutines, os = {clock = os.clock},
-  cjson = parts.cjson(tools, host), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = parts.bits(tools, host),
+  redis = redis, string = standard.string, table = tables, math = maths, coroutine = standard.coroutine, os = {clock = os.clock},
+  cjson = parts.cjson(tools, host), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = bit,
 }
 for name, library in next, libraries do
   globals[name] = guarded(library)
 end
 globals._G = front
 globals.__redis__err__handler = explained
-setmetatable(globals, {__index = nonexistent})
+-- The source that `translation.py` inserts calls these; `pairs(_G)` does not list them.
+local inserted = setmetatable({
+  __redis__return = function(...) return ... end,
+  __redis__arg = function(...) return {n = select('#', ...), ...} end,
+}, {__index = nonexistent})
+setmetatable(globals, {__index = inserted})
 shown[front] = guarded({__index = nonexistent})
 shown.string = guarded({__index = globals.string})
 getmetatable('').__index = libraries.string
@@ -524,13 +525,13 @@ getmetatable('').__index = libraries.string
 sethook(tick, '', PERIOD)
 
 -- From here on nothing is reached by these names.
-for name in next, copied(nowhere) do
+for name in next, nowhere do
   nowhere[name] = nil
 end
 
 -- What the host calls
 
-local world = {}
+local world = {collect = collect_all}
 
 -- Compile a script; return nil and why not where it is none.
 function world.compile(text, name)
@@ -539,6 +540,7 @@ end
 
 -- Have the interrupt come now and then again, after something was ended by it.
 local function rest()
+  nesting.reset()
   if was_ended then
     was_ended = false
     sethook(tick, '', PERIOD)
@@ -617,7 +619,7 @@ function world.library(text)
     return nil, 'Error compiling function: ' .. fault
   end
   found = {}
-  getmetatable(front).__index = setmetatable({redis = guarded(api)}, {__index = nonexistent})
+  getmetatable(front).__index = setmetatable({redis = guarded(api)}, {__index = inserted})
   local done, result = pcall(chunk)
   rest()
   getmetatable(front).__index = globals

@@ -335,6 +335,45 @@ return {redis.call('zadd', 'z', 'nx', 1, 'a'), redis.call('zadd', 'z', 'incr', 1
 return redis.call('sort', 'none')
 """
 
+LUA51: Final = r"""
+return {'\d\.\-\x41\z \u{41}\65\\x\'\"', "\[", [[\x]], [==[]]\q]==]} -- it's \x
+--[[ ' ]] return '\x' --[=[ " ]=]
+return 1LL
+return 0x1ULL
+return 1i
+return 0b1
+return {loadstring('#[[\nreturn 1LL --]]', '=x')}
+local goto = {goto = 1} return goto.goto
+local function f(...) return {arg.n, arg[2]} end return f(1, 2, 3)
+local function f(a, ...) local function g() return #arg end return g() end return f(1, 2, 3)
+local t = {f = function(...) return arg.n end; g = function(...) return select('#', ...) end} return {t.f(1, 2), t.g(1)}
+local t = {} function t.f(n) if n == 0 then return 'done' end return t.f(n - 1) end return t.f(100000)
+local t = {} function t:find(n) if n == 0 then return 'done' end return self:find(n - 1) end return t:find(100000)
+local function next(n) if n == 0 then return 'done' end return next(n - 1) end return next(100000)
+local function f(n) if n == 0 then return 0 end return 1 + f(n - 1) end return f(10000)
+local call = redis.call local function f() return call('nothing') end f()
+local function f() return string.find('a', '(a)') end return {f()}
+return redis.call{1; 2}
+return cjson.decode'{'
+return error('x')
+return math.floor({})
+return ('a'):find('[')
+return {('abc'):sub(1, 1e10), ('abc'):sub(2, 2^31), ('abc'):sub(2^31), ('abc'):find('b', 1e10) or 'none', ('abc'):byte(1, 1e10)}
+return {('ab'):rep(2, ','), tostring(math.log(8, 2)), math.mod(-7, 3), ('a b'):gfind('%a')()}
+return ('%q %5q %s %%q'):format('a\r\n\0\1\t"\\\200', 1, 2, {})
+return string.format('%s', nil)
+return ('%.0f %.0f %.2f %d %d %x'):format(0.5, 2.5, 0.125, 2^53, -2^63, -1)
+return {tonumber('0b11') or 'none', tonumber('0b11', 16), tostring(123456789012345)}
+return {xpcall(function(...) return select('#', ...) end, error, 1)}
+return select('#', pcall(function() end))
+return {type(table.move), type(coroutine.isyieldable)}
+return jit
+return {cjson.encode({a = 1, b = 2}), cjson.encode({x = 1, y = 2}), cjson.encode({a = 1, b = 2, c = 3}), cjson.encode({1, 2, x = 3})}
+local a = {x = nil, y = 5} a.x = {x = a} return cmsgpack.pack(a)
+local t, seen = {a = 1, b = 2, c = 3}, '' for k in pairs(t) do seen = seen .. k t.c = nil end return seen
+redis.call('set', 'm', '-9223372036854775807') local n = redis.call('decr', 'm') return {tostring(n), n}
+"""
+
 SNIPPETS: Final = {
     name.lower(): [line for line in text.splitlines() if line]
     for name, text in {
@@ -347,5 +386,6 @@ SNIPPETS: Final = {
         "errors": ERRORS,
         "language": LANGUAGE,
         "calls": CALLS,
+        "lua51": LUA51,
     }.items()
 }

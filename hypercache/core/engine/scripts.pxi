@@ -559,7 +559,8 @@ cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcep
     cdef char kind = at[0]
     cdef bint negative = at[1] == c"-"
     cdef const char* end
-    cdef int64_t number = 0
+    # Without a sign, because -2^63 has no positive counterpart.
+    cdef uint64_t number = 0
     cdef int place
     if kind == c"+":
         end = <const char*>memchr(at, c"\r", 1 << 20)

@@ -84,6 +84,8 @@ class Scripting:
         self.turns = Turns()  # whose script is about to change which keys, on stores that a log changes
         self.busy_after = BUSY_SECONDS  # how long one runs until others are told that the node is busy, in seconds; 0 for ever
         self.runs_all = False  # whether scripts may run commands that are none for them (DEBUG SET-DISABLE-DENY-SCRIPTS)
+        self.warn: Callable[[str], None] = lambda _: None  # logs a warning of the node's own
+        self._warned = False
         self.seconds: Callable[[], float] = lambda: 0.0
         self.write_log: Callable[[int, str], None] = lambda *_: None  # logs what scripts say, 0 for debug to 3 for a warning
 
@@ -93,6 +95,9 @@ class Scripting:
 
         server = self._server
         world = Runtime(self, version=server.redis_version, seed=server.rng.getrandbits(48), memory=SCRIPT_MEMORY_BYTES)
+        if world.slow_reason and not self._warned:
+            self._warned = True
+            self.warn(f"scripts run many times slower than they could: {world.slow_reason}")
         if world.stage is not None and server.core is not None:
             from hypercache.resp.execution.engine_factory import engine_for
 

@@ -1,0 +1,141 @@
+r"""Rewrites Lua 5.1 source so that LuaJIT reads it as Redis's interpreter does. Line numbers are preserved.
+
+- An unknown escape stands for its character: ``'\.'`` is ``'.'`` and ``'\x41'`` is ``'x41'``.
+- LuaJIT's number literals are refused. ``1LL`` and ``1i`` would load its FFI.
+- A vararg function that does not use ``...`` has its arguments in the table ``arg``.
+- ``return redis.call(…)`` is not a tail call. LuaJIT drops the caller's frame for a tail call to a C function too, and an error
+  could not name its line. Calls of the script's own functions remain tail calls, so they can recurse without limit.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+_TOKEN: Final = re.compile(
+    rb"""
+      (?P<comment> -- (?: \[(?P<outer>=*+)\[ .*? (?: \](?P=outer)\] | \Z ) | [^\r\n]*+ ) )
+    | (?P<name> [A-Za-z_\x80-\xff] [\w\x80-\xff]*+ )
+    | (?P<quoted> " (?: [^"\\\r\n]++ | \\ (?: \r\n | \n\r | . ) )*+ "? | ' (?: [^'\\\r\n]++ | \\ (?: \r\n | \n\r | . ) )*+ '? )
+    | (?P<bracketed> \[(?P<level>=*+)\[ .*? (?: \](?P=level)\] | \Z ) )
+    | (?P<number> \.?\d [\d.]*+ (?: [eE][+-]? )? [\w\x80-\xff]*+ )
+    | \.{1,3} | [=~<>]= | \S
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_ESCAPE: Final = re.compile(rb"""(\\[abfnrtv\\"'\d\r\n])|\\(.)""", re.DOTALL)
+_LUAJIT_NUMBER: Final = re.compile(rb"0b.*|.*[ilu]", re.IGNORECASE)
+_MALFORMED: Final = b"z"
+"""Appended to a number so that LuaJIT refuses it; ``sandbox.lua`` removes it from the message."""
+
+_LIBRARIES: Final = frozenset(
+    b"assert bit cjson cmsgpack collectgarbage coroutine error getmetatable ipairs load loadstring math next pairs rawequal rawget "
+    b"rawset redis select setmetatable string struct table tonumber tostring type unpack".split()
+)
+# A table constructor counts as a block, because a ``;`` in it does not end a statement.
+_BLOCK_STARTS: Final = frozenset((b"do", b"if", b"repeat", b"{"))
+_BLOCK_ENDS: Final = frozenset((b"end", b"until", b"}"))
+_RETURN_ENDS: Final = frozenset((*_BLOCK_ENDS, b"else", b"elseif", b";", b""))
+_CALL_STARTS: Final = (b"(", b"{", b"[", b'"', b"'")
+# ``sandbox.lua`` defines both globals.
+_RETURN: Final = b" __redis__return("
+_ARG: Final = b" local arg = __redis__arg(...);"
+
+
+@dataclass(slots=True)
+class _Block:
+    """A block that has not ended yet. Positions are token indexes."""
+
+    parameters_end: int | None = None  # set for a vararg function, until it uses ``...``
+    uses_arg: bool = False
+    kept_return: int | None = None  # the ``return`` that must not become a tail call
+
+
+def translate(source: bytes) -> tuple[bytes, bytes]:
+    """Return the source with its literals rewritten, and with all rewrites.
+
+    The first is for the syntax check, so that a message quotes nothing that was inserted. The second is meaningful only if the
+    first compiles.
+    """
+    # The leading space keeps LuaJIT from skipping a byte order mark or a first line with ``#``.
+    gaps, tokens, end = [], [], 0
+    for match in _TOKEN.finditer(source := b" " + source):
+        kind, token = match.lastgroup, match[0]
+        if kind == "comment":
+            continue
+        if kind == "quoted":
+            token = _ESCAPE.sub(rb"\1\2", token)
+        elif kind == "number" and _LUAJIT_NUMBER.fullmatch(token):
+            token += _MALFORMED
+        gaps.append(source[end : match.start()])
+        tokens.append(token)
+        end = match.end()
+    gaps.append(source[end:])
+    tokens.append(b"")
+    checked = b"".join(map(bytes.__add__, gaps, tokens))
+    for index, suffix in _insertions(tokens):
+        tokens[index] += suffix
+    return checked, b"".join(map(bytes.__add__, gaps, tokens))
+
+
+def _insertions(tokens: list[bytes]) -> list[tuple[int, bytes]]:
+    """Return the text to insert, each with the index of the token that it follows. The last token is empty."""
+    insertions = []
+    libraries = set(_LIBRARIES)
+    blocks = [_Block()]
+    functions: list[_Block] = []
+    parameters_end = 0
+    for index, token in enumerate(tokens):
+        block = blocks[-1]
+        if token in _RETURN_ENDS and block.kept_return is not None:
+            if _may_be_call(tokens, block.kept_return + 1, index):
+                insertions += [(block.kept_return, _RETURN), (index - 1, b")")]
+            block.kept_return = None
+        if token == b"return":
+            if not functions or tokens[index + 1] in libraries:
+                block.kept_return = index
+        elif token == b"local":
+            _declare(tokens, index + 1, libraries)
+        elif token == b"function":
+            parameters_end = index
+            while tokens[parameters_end] not in (b")", b"") and tokens[parameters_end + 1] != b"function":
+                parameters_end += 1
+            libraries.difference_update(tokens[index:parameters_end])
+            functions.append(_Block(parameters_end if tokens[parameters_end - 1] == b"..." else None))
+            blocks.append(functions[-1])
+        elif token in _BLOCK_STARTS:
+            blocks.append(_Block())
+        elif token in _BLOCK_ENDS and len(blocks) > 1:
+            blocks.pop()
+            if functions and block is functions[-1]:
+                functions.pop()
+                if block.uses_arg and block.parameters_end is not None:
+                    insertions.append((block.parameters_end, _ARG))
+                elif block.uses_arg and functions:
+                    functions[-1].uses_arg = True
+        elif token == b"..." and functions and index > parameters_end:
+            functions[-1].parameters_end = None
+        elif token == b"arg" and functions:
+            functions[-1].uses_arg = True
+    return insertions
+
+
+def _may_be_call(tokens: list[bytes], start: int, end: int) -> bool:
+    """Return whether the expression in a range of tokens begins and ends as a function call can."""
+    return not tokens[start].startswith((b"{", b'"', b"'")) and tokens[end - 1].endswith((b")", b"}", b"]]", b"=]", b'"', b"'"))
+
+
+def _declare(tokens: list[bytes], index: int, libraries: set[bytes]) -> None:
+    """Update the names that stand for library functions after ``local``: ``local call = redis.call`` adds one."""
+    if tokens[index + 1 : index + 2] == [b"="] and tokens[index + 2] in libraries:
+        end = index + 3
+        while tokens[end] == b"." and tokens[end + 1]:
+            end += 2
+        if not tokens[end].startswith(_CALL_STARTS):
+            libraries.add(tokens[index])
+            return
+    libraries.discard(tokens[index])
+    while tokens[index + 1 : index + 2] == [b","]:
+        index += 2
+        libraries.discard(tokens[index])

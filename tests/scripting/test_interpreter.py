@@ -1,0 +1,98 @@
+"""No script crashes the interpreter, and the same script gives the same result every time."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.core import COMPILED
+from hypercache.resp.replies import OK, integer
+from tests.resp.exchange import EngineClient
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [
+        ("return {unpack({1, 2, 3}, 0, 2147483647)}", b"too many results to unpack"),
+        ("return {unpack({1, 2, 3}, -2147483648, 2147483647)}", b"too many results to unpack"),
+        ("return ('a'):rep(300000):match(('a?'):rep(300000))", b"pattern too complex"),
+        ("local function f() return 1 + f() end f()", b"stack overflow"),
+        ("local function f() string.gsub('a', 'a', f) end f()", b"C stack overflow"),
+        ("local t = {} setmetatable(t, {__index = function() ('a'):gsub('a', t) end}) return t.a", b"C stack overflow"),
+        ("local function f() table.sort({1, 2}, f) end f()", b"C stack overflow"),
+        ("local function f() coroutine.wrap(f)() end f()", b"C stack overflow"),
+        ("local t = {} setmetatable(t, {__tostring = function() ('%s'):format(t) end}) tostring(t)", b"string expected"),
+        ("return " + "(" * 1000 + "1" + ")" * 1000, b"too many syntax levels"),
+        ("\x1bLJ\x02", b"unexpected symbol"),
+    ],
+    ids=lambda value: value[:60],
+)
+def test_a_script_that_exceeds_a_limit_of_the_interpreter_gets_an_error(script: str, cause: bytes) -> None:
+    client = EngineClient()
+    reply = client.run("EVAL", script, 0)
+    assert reply.startswith(b"-ERR ")
+    assert cause in reply
+    assert client.run("EVAL", "return (('a'):gsub('a', function() return 7 end)) + 0", 0) == integer(7)
+    assert not client.failures
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        # Many parameters and no arguments at every stack depth (CVE-2014-5461).
+        (
+            f"local function f({', '.join(f'p{n}' for n in range(150))}, ...) return ... end "
+            "local function g(n) f() if n > 0 then g(n - 1) end end g(500)"
+        ),
+        # Collections while a chunk is parsed (CVE-2025-49844).
+        "for i = 1, 20 do local n = 0 load(function() collectgarbage() n = n + 1 return n < 3 and 'do end ' or nil end) end",
+        "local function f() xpcall(error, f) end f()",
+        "for i = 1, 1000 do pcall(string.gsub, 'a', 'a', error) xpcall(error, tostring) end table.sort({2, 1})",
+        "local function f() pcall(f) pcall(redis.call, 'ping') pcall(redis.sha1hex, 'a') end f()",
+    ],
+    ids=lambda value: value[-60:],
+)
+def test_a_script_at_a_limit_of_the_interpreter_finishes(script: str) -> None:
+    client = EngineClient()
+    assert client.run("EVAL", f"{script} return 7", 0) == integer(7)
+    assert not client.failures
+
+
+def test_the_order_of_keys_depends_on_the_keys_alone() -> None:
+    script = """
+        local t, keys = {}, {}
+        for i = 1, #ARGV do t[ARGV[i]] = 1 end
+        for key in pairs(t) do keys[#keys + 1] = key end
+        return {keys, cjson.encode(t), cmsgpack.pack(t), {map = t}, {set = t}}
+    """
+    names = [f"field{n}" for n in range(20)]
+    replies = {EngineClient().run("EVAL", script, 0, *names[n:], *names[:n]) for n in range(5)}
+    assert len(replies) == 1
+    assert replies.pop().startswith(b"*5\r\n*20\r\n")
+
+
+@pytest.mark.trial
+def test_long_strings_that_differ_in_few_bytes_do_not_collide() -> None:
+    # Lua 5.1.5 samples 32 bytes of these, none of them in the id, and takes 100 times as long.
+    script = """
+        local function seconds(key) local began = os.clock() redis.call('lrange', key, 0, -1) return os.clock() - began end
+        return seconds('alike') < 10 * seconds('different') + 0.1
+    """
+    client = EngineClient()
+    client.run("RPUSH", "alike", *(f'{{"id":{n:06},"payload":"{"x" * 477}"}}' for n in range(20_000)))
+    client.run("RPUSH", "different", *(f"{n:07}" * 71 for n in range(20_000)))
+    assert client.run("EVAL", script, 0) == integer(1)
+
+
+@pytest.mark.skipif(not COMPILED, reason="without the core, the start of a node says that it is slower")
+def test_a_lupa_that_the_core_cannot_use_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    client, warnings = EngineClient(), []
+    client.server.scripting.warn = warnings.append
+    assert client.run("EVAL", "return 1", 0) == integer(1)
+    assert warnings == []
+    monkeypatch.setattr("hypercache.core._compiled.stage_for", lambda *_: None)
+    for _ in range(2):
+        assert client.run("SCRIPT", "FLUSH") == OK
+        assert client.run("EVAL", "return 1", 0) == integer(1)
+    (warning,) = warnings
+    assert "slower" in warning
+    assert "lupa" in warning
