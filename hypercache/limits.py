@@ -37,6 +37,8 @@ OUTPUT_BUFFER_PAUSE_BYTES: Final = 64 * MIB
 REPLIES_PER_READ_MAX_BYTES: Final = 64 * MIB
 LARGE_REPLY_BYTES: Final = 16 * KIB
 OUTPUT_BUFFER_MAX_BYTES: Final = 256 * MIB
+# A reply of up to this size is never refused, however low the output limit is set.
+REPLY_UNCHECKED_BYTES: Final = 1 * MIB
 OUTPUT_PIECE_BYTES: Final = 256 * KIB
 # A client that reads as fast as it is written to gets so much at a time, and others their turn in between.
 OUTPUT_TURN_BYTES: Final = 2 * MIB

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
-from hypercache.limits import RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
+from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.execution import run_at
 from hypercache.resp.placement import key_places
@@ -50,6 +50,10 @@ class _Server:
     def draw(self, chance: int) -> None:
         self.chance = chance
         self._rng = None
+
+    def output_max(self) -> int:
+        """Return the default output limit: a node's own setting must not decide what an entry does."""
+        return OUTPUT_BUFFER_MAX_BYTES
 
     @property
     def rng(self) -> random.Random:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import VALUE_MAX_BYTES
+from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
 from hypercache.resp.execution.long_running import Aside
 from hypercache.resp.lua.runner import Scripting
@@ -107,6 +107,7 @@ class ServerContext:
         self.events = KeyspaceEvents(self.channels, keyspace)
         self.steps: Steps | None = None  # runs what may take long a little at a time; None where it runs at once
         self.packing = Packing()  # up to where Redis packs values
+        self.output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES  # returns the output limit of a client, in bytes
         self.value_max_bytes = VALUE_MAX_BYTES  # how long a value may become (``proto-max-bulk-len``)
         self.stores_by_number: Mapping[int, str] = {}  # the named stores that SELECT finds by a number
 

@@ -68,6 +68,7 @@ cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value
     cdef int64_t wanted = 0
     cdef int count = 0, place
     cdef bint paired = False
+    cdef size_t start = out.size
     cdef Argument* text
     while value.count:
         next_text(value, &texts[count])
@@ -83,6 +84,9 @@ cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value
     places = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
     add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
     for place in places:
+        if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
+            out.size = start
+            return False
         text = &texts[step * place]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)

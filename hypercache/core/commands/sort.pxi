@@ -158,6 +158,7 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, Output* ou
     cdef Argument member, text
     cdef int64_t first, most, at
     cdef int members, which, width
+    cdef size_t start = out.size
     if not read_sorting(a, count, op == SORT, &sorting) or not look(engine, &a[1], &found) or found.record == NULL:
         return False
     if (sorting.by != NULL or sorting.gets_count) and (engine.owns != NULL or engine.clustered or engine.scripted):
@@ -175,6 +176,8 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, Output* ou
         member = weighed[members - 1 - at if sorting.descending else at].text
         for which in range(width):
             text = member
+            if out.size - start > REPLY_UNCHECKED_BYTES:
+                return False
             if sorting.gets_count and not find_by_pattern(engine, &sorting, sorting.gets[which], &member, &text):
                 return False
             if sorting.target != NULL:

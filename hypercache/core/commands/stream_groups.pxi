@@ -163,6 +163,9 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
                 return False
             ids.append(entry)
             at += 1
+        if len(set(ids)) < len(ids):
+            # Python applies the output limit.
+            return False
     name = text_of(&a[3])
     for entry in ids:
         if searches and (tried == 10 * most or len(found) + len(gone) == most):

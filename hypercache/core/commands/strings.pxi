@@ -206,11 +206,21 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
     return True
 
 
+cdef bint has_repeats(Argument* a, int first, int count) except -1:
+    """Say whether an argument from ``first`` on occurs twice."""
+    cdef int at
+    cdef set distinct = set()
+    for at in range(first, count):
+        distinct.add(PyBytes_FromStringAndSize(a[at].at, a[at].size))
+    return len(distinct) < count - first
+
+
 cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out) except -1:
     """Run a command on several keys."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count, first = 1, some = 0, at, step = 2 if key_layout(op) == KEYS_PAIRS else 1
     cdef int64_t number = 0
+    cdef size_t size = 0
     cdef Request keys[KEYS_COUNT]
     cdef Argument* key
     cdef Record* record
@@ -224,13 +234,17 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
         for at in range(some):
             if not engine.find(&keys[at], &record):
                 return False
-            if op == MGET and record != NULL and not is_text(record):
-                return False
+            if op == MGET and record != NULL:
+                if not is_text(record):
+                    return False
+                size += len(value_of(record)) if record.value_size == OBJECT else record.value_size
             if op == MSETNX and record != NULL:
                 add(out, b":0\r\n", 4)
                 return True
         first += some * step
     if op == MGET:
+        if size > REPLY_UNCHECKED_BYTES and has_repeats(a, 1, count):
+            return False
         add_number(out, c"*", count - 1)
     first = 1
     while first < count:

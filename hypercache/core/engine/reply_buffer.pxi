@@ -8,6 +8,8 @@ cdef struct Output:
 cdef enum:
     OUTPUT_FIRST_BYTES = 16384
     NUMBER_MAX_BYTES = 24
+    # As in `hypercache.limits`. A larger reply that may repeat data is left to Python (`hypercache.resp.reply_limit`).
+    REPLY_UNCHECKED_BYTES = 1 << 20
 
 
 cdef inline char* room_in(Output* out, size_t size) except NULL:

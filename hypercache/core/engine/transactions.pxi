@@ -170,6 +170,7 @@ cdef bint run_queue(Engine engine, Output* out) except -1:
     cdef Request* request
     cdef int at
     cdef bint asked_python = False
+    cdef size_t start = out.size + engine.long_bytes, size
     session = engine.session
     if not engine.table.direct or engine.owns != NULL or engine.clustered:
         return False
@@ -193,6 +194,11 @@ cdef bint run_queue(Engine engine, Output* out) except -1:
             if at % BATCH_COUNT == 0:
                 engine.fetch_for(request, min(queue.count - at, <int>BATCH_COUNT))
             engine.last_op = request.op
+            size = out.size + engine.long_bytes - start
+            refusal = engine.other.read_refusal(core.entries[request.op], size) if size > REPLY_UNCHECKED_BYTES else None
+            if refusal is not None:
+                engine.add_text(refusal, out)
+                continue
             if not engine.execute(request, out):
                 core.note_ran()
                 asked_python = True

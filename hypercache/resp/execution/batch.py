@@ -17,6 +17,7 @@ from hypercache.resp.execution.run_as import as_user, own_request
 from hypercache.resp.lua.eval import fetch
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import array, bulks, error, null_array
+from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, command
 
@@ -86,7 +87,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
 
     def run() -> bytes:
-        return array([call(session, entry, request) or b"" for entry, request in zip(entries, requests, strict=True)])
+        return array(transaction_replies(session, zip(entries, requests, strict=True), call))
 
     if not any(entry.runs_script for entry in entries):
         return run()
@@ -107,7 +108,7 @@ def run_batch(
 
     def work(own: Session) -> bytes:
         assert own.draft is not None, "it is for a store that a log changes"
-        return array([own.draft.call(own, entry, request) or b"" for entry, request in commands])
+        return array(transaction_replies(own, commands, own.draft.call))
 
     def propose(fault: str | None) -> None:
         # This node has applied every acknowledged write. Members detect later writes by content, which is the same on all.

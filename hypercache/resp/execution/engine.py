@@ -12,6 +12,7 @@ from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.parser import RequestError, RequestParser
 from hypercache.resp.replies import Pieces, error
+from hypercache.resp.reply_limit import read_refusal
 from hypercache.resp.session import REPLY_ON, REPLY_SKIP, REPLY_SKIP_NEXT, Session
 from hypercache.resp.table import EVERYWHERE, Command, CommandTable
 
@@ -204,6 +205,10 @@ class Engine(Executor):
         if self._hand_over():
             self._settle(replies)
         return self._joined(replies)
+
+    def read_refusal(self, entry: Command, size: int) -> bytes | None:
+        """Apply the output limit to a transaction that the compiled engine runs (`hypercache.resp.reply_limit.read_refusal`)."""
+        return read_refusal(self._session, entry, size)
 
     def wake(self) -> None:
         """Say that replies are there that were waited for elsewhere."""

@@ -80,6 +80,7 @@ def make_server(
     server.waiting = Waiting(server, reactor)
     server.targets = TargetConnections(reactor)
     server.steps = Steps(reactor, time.perf_counter)
+    server.output_max = lambda: clients.limits.output_max
     server.value_max_bytes = settings.resp.value_max
     server.stores_by_number = stores_by_number(settings.resp)
     server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)

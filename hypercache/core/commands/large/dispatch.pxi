@@ -264,6 +264,7 @@ cdef int answer_drawn(Engine engine, Request* request, Argument* a, Rows* rows, 
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``."""
     cdef int64_t wanted = 0
     cdef bint paired = False
+    cdef size_t start = out.size
     cdef Argument text
     cdef Row* row
     if rows.count > <uint32_t>DRAWN_FROM_MAX_COUNT:
@@ -279,6 +280,9 @@ cdef int answer_drawn(Engine engine, Request* request, Argument* a, Rows* rows, 
     places = drawn(engine.core.server.rng, range(rows.count), wanted) if wanted else ()
     add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
     for place in places:
+        if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
+            out.size = start
+            return NOT_HERE
         row = rows.at[<uint32_t>place]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)

@@ -170,6 +170,8 @@ cdef int on_long_hash(Engine engine, Request* request, Argument* a, LongHash val
     cdef int op = request.op, count = request.count, at = 2
     cdef Rows* rows = &value.rows
     cdef Row* row
+    cdef size_t start = out.size
+    cdef bint checked = False
     cdef Argument text
     cdef int64_t answer = 0
     if op == HGET or op == HSTRLEN or op == HEXISTS:
@@ -188,6 +190,11 @@ cdef int on_long_hash(Engine engine, Request* request, Argument* a, LongHash val
     if op == HMGET:
         add_number(out, c"*", count - 2)
         for at in range(2, count):
+            if not checked and out.size - start > REPLY_UNCHECKED_BYTES:
+                checked = True
+                if has_repeats(a, 2, count):
+                    out.size = start
+                    return NOT_HERE
             row = find_row(rows, &a[at])
             if row == NULL:
                 engine.answer_nil(out)

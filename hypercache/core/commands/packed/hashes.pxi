@@ -5,7 +5,7 @@ cdef bint read_hash(Engine engine, Request* request, Argument* a, Packed* all, O
     cdef Packed value = all[0]
     cdef Argument text
     if op == HMGET:
-        if count < 3:
+        if count < 3 or (<size_t>count * <size_t>(value.end - value.at) > REPLY_UNCHECKED_BYTES and has_repeats(a, 2, count)):
             return False
         add_number(out, c"*", count - 2)
         for at in range(2, count):

@@ -13,6 +13,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.strings import WRONG_TYPE
 from hypercache.resp.execution.internal_request import runs_at_once
 from hypercache.resp.replies import array, bulk_or_nil, integer
+from hypercache.resp.reply_limit import Repeats
 from hypercache.resp.table import command
 from hypercache.resp.typed import stored
 from hypercache.values import type_of
@@ -77,12 +78,14 @@ def _parse(args: list[bytes], *, may_store: bool, others_elsewhere: bool) -> _Op
     return options
 
 
-def _by_pattern(session: Session, pattern: bytes, member: bytes) -> bytes | None:
+def _by_pattern(session: Session, pattern: bytes, member: bytes, repeats: Repeats) -> bytes | None:
     """Return what is under the key, or the field of a hash, that a pattern names for a member."""
     if pattern == b"#":
+        repeats.note(member, len(member))
         return member
     before, star, behind = pattern.partition(b"*")
     if not star:
+        repeats.add(0)
         return None
     end, _, field = behind.partition(b"->")
     key = before + member + (end if field else behind)
@@ -90,8 +93,10 @@ def _by_pattern(session: Session, pattern: bytes, member: bytes) -> bytes | None
     if field:
         is_hash = value is not None and issubclass(type_of(value).values, Hash)
         found = session.store.current(key, value) if is_hash else None
-        return None if found is None else found.get(field)
-    return value if type(value) is bytes else None
+        value = None if found is None else found.get(field)
+    string = value if type(value) is bytes else None
+    repeats.note((key, field), len(string or b""))
+    return string
 
 
 def _score(text: bytes | None) -> float:
@@ -103,7 +108,8 @@ def _score(text: bytes | None) -> float:
 
 
 def _ordered(session: Session, members: Sequence[bytes], options: _Options) -> list[bytes]:
-    weights = members if options.by is None else [_by_pattern(session, options.by, member) for member in members]
+    repeats = Repeats(session, writes=options.target is not None)
+    weights = members if options.by is None else [_by_pattern(session, options.by, member, repeats) for member in members]
     # What has no weight comes first. Of members with the same score the text decides, so that the order is not any.
     ranks: list[Any] = (
         [(weight is not None, weight or b"") for weight in weights]
@@ -134,7 +140,8 @@ def _sort(session: Session, args: list[bytes], *, may_store: bool) -> bytes:
         members.reverse()
     first = min(max(options.first, 0), len(members))
     members = members[first : len(members) if options.count < 0 else first + options.count]
-    found = [_by_pattern(session, get, member) for member in members for get in options.gets] if options.gets else members
+    repeats = Repeats(session, writes=options.target is not None)
+    found = [_by_pattern(session, get, member, repeats) for member in members for get in options.gets] if options.gets else members
     if options.target is None:
         return array([bulk_or_nil(session.resp, each) for each in found])
     stored(session, options.target, List([each or b"" for each in found]), "l", "sortstore")

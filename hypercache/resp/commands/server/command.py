@@ -12,6 +12,7 @@ from hypercache.resp.metadata.syntax import arguments_of
 from hypercache.resp.metadata.tips import TIPS
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import array, bulk, described, integer, mapping, nil, set_of, simple, text
+from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, command, help_command
 
 if TYPE_CHECKING:
@@ -113,7 +114,9 @@ def command_info_command(session: Session, args: list[bytes]) -> bytes:
     table = session.server.table
     names = args[2:] or [name.encode() for name in table.commands]
     found = [table.named(name) for name in names]
-    return array([nil(session.resp) if entry is None else _once(session, entry, command_info) for entry in found])
+    infos = [nil(session.resp) if entry is None else _once(session, entry, command_info) for entry in found]
+    check_repeats(session, infos, len)
+    return array(infos)
 
 
 def _once(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
@@ -130,7 +133,9 @@ def command_docs(session: Session, args: list[bytes]) -> bytes:
     table = session.server.table
     names = args[2:] or [name.encode() for name in table.commands]
     found = [entry for name in names if (entry := table.named(name)) is not None]
-    return mapping(session.resp, [(text(entry.name), _once(session, entry, _docs)) for entry in found])
+    pairs = [(text(entry.name), _once(session, entry, _docs)) for entry in found]
+    check_repeats(session, pairs, lambda pair: len(pair[1]))
+    return mapping(session.resp, pairs)
 
 
 @_command("command|list", -2, _FLAGS, "Returns a list of command names.", since="7.0.0")

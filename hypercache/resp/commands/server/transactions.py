@@ -18,6 +18,7 @@ from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_at_once, submit
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
+from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.resp.table import Command, command
 
@@ -156,7 +157,7 @@ def _run_all(
         return null_array(session.resp)
 
     def run() -> bytes:
-        replies = [_run(session, entry, request) for entry, request in queued]
+        replies = transaction_replies(session, queued, _run)
         if session.tracking is not None:
             session.tracking.ran()
         return array(replies)

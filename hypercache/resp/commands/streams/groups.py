@@ -10,8 +10,10 @@ from hypercache.resp.commands.streams.entries import stream_command
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
 from hypercache.resp.execution.run_at import at_moment, read_time
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
+from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.members import cost_of
 from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, by_name
 from hypercache.values.streams import ZERO as FIRST_ID
 
@@ -283,6 +285,8 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
             break
     claim = _Claim(session.store.now_ms)
     claim.read(args, 5 + len(entries))
+    if not claim.just_ids:
+        check_repeats(session, entries, lambda entry: cost_of(value.get(entry) or ()), writes=True)
     event = "" if args[3] in group.consumers else NEW_CONSUMER
     touched = claim.last_id > group.last_id
     group.last_id = max(group.last_id, claim.last_id)

@@ -13,9 +13,11 @@ from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entries_reply, entry_reply, id_text, parse_id
 from hypercache.resp.execution.run_at import at_moment
 from hypercache.resp.replies import array, bulk, bulks, mapping, null_array
+from hypercache.resp.reply_limit import Repeats, check_repeats
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Blocks, command
 from hypercache.resp.typed import changed, look_up, own
+from hypercache.values.members import cost_of
 from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, id_behind
 from hypercache.values.streams import ZERO as FIRST_ID
 
@@ -154,10 +156,11 @@ def xread(session: Session, args: list[bytes]) -> bytes:
             )
         after = (FIRST_ID if value is None else value.last_id) if given == b"$" else parse_id(given)
         wanted.append((key, value, id_behind(after)))
-    found = []
+    found, repeats = [], Repeats(session)
     for key, value, begin in wanted:
         if value is not None and begin is not None and value.top_id >= begin and len(value):
             found.append((key, entries_reply(value.range(begin, count=reading.count))))
+            repeats.note(key, len(found[-1][1]))
     return _answer(session, found)
 
 
@@ -190,6 +193,11 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
                 "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
             )
         wanted.append((key, value, group, None if given == b">" else parse_id(given)))
+    if len(wanted) > 1:
+        # Only a read of the history can return an entry twice, and not more than the whole stream.
+        streams = {key: value for key, value, _, _ in wanted}
+        histories = [key for key, _, _, after in wanted if after is not None]
+        check_repeats(session, histories, lambda key: sum(cost_of(row) for _, row in streams[key].range(FIRST_ID)), writes=True)
     found = []
     for key, value, group, after in wanted:
         if after is None and not (len(value) and value.top_id > group.last_id):

@@ -9,6 +9,7 @@ from hypercache.resp.arguments import EXPIRY_UNITS, parse_int
 from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import ONE, ZERO, array, bulk_or_nil, integer
+from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, CommandFunction, command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values.expiring_hashes import deadline_of, expire_at, expiring, persist
@@ -325,7 +326,8 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
     """Answer what is under fields: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field [field …]``."""
     value = own(session, args[1], Hash)
     _, expiry, moment, fields = _ex_options(args, session.store.now_ms, sets=False)
-    found = _found(value, fields)
+    found = _found(value, dict.fromkeys(fields))
+    check_repeats(session, fields, lambda field: len(found.get(field, b"")), writes=True)
     if value is not None and found and moment:
         _end(session, args[1], value, list(found), moment)
     elif value is not None and expiry == b"PERSIST":

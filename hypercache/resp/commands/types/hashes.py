@@ -9,6 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, add_floats, parse_float, parse_int
 from hypercache.resp.commands.types.scan import scan
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_or_nil, bulks, integer, mapping, nil
+from hypercache.resp.reply_limit import check_repeats, random_reply
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values.hashes import Hash
@@ -77,6 +78,7 @@ def hget(session: Session, args: list[bytes]) -> bytes:
 @_command("hmget", -3, _READ, "Returns the values of all fields in a hash.")
 def hmget(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
+    check_repeats(session, args[2:], lambda field: len(value.get(field) or b""))
     return array([bulk_or_nil(session.resp, value.get(field)) for field in args[2:]])
 
 
@@ -178,6 +180,11 @@ def hrandfield(session: Session, args: list[bytes]) -> bytes:
         return EMPTY_ARRAY
     if count < -DRAWN_MAX_COUNT:
         raise CommandError("ERR value is out of range")
+    if count < 0 and not with_values:
+        return random_reply(session, value.fields, -count, bulk)
+    if count < 0:
+        head, width = (b"", 2) if session.resp == 2 else (b"*2\r\n", 1)
+        return random_reply(session, value.fields, -count, lambda field: head + bulk(field) + bulk(value[field]), width)
     chosen = drawn(session.server.rng, value.fields, count)
     if not with_values:
         return bulks(chosen)

@@ -10,6 +10,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.lists import counted_keys, positive
 from hypercache.resp.commands.types.scan import scan
 from hypercache.resp.replies import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, integer, nil, set_of
+from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import changed, look_up, own, stored
 from hypercache.values.members import DRAWN_MAX_COUNT, drawn
@@ -95,6 +96,8 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
         return EMPTY_ARRAY
     if count < -DRAWN_MAX_COUNT:
         raise CommandError("ERR value is out of range")
+    if count < 0:
+        return random_reply(session, value, -count, bulk)
     return bulks(drawn(session.server.rng, value, count))
 
 

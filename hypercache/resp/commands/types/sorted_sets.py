@@ -12,6 +12,7 @@ from hypercache.resp.commands.types.lists import counted_keys, first_of_several,
 from hypercache.resp.commands.types.scan import scan
 from hypercache.resp.commands.types.scores import Range, by_rank, by_score, by_text, pairs_reply, parse_double
 from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, integer, nil, null_array
+from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import changed, look_up, own, stored
 from hypercache.values.members import DRAWN_MAX_COUNT, drawn
@@ -180,6 +181,11 @@ def zrandmember(session: Session, args: list[bytes]) -> bytes:
         return EMPTY_ARRAY
     if count < -DRAWN_MAX_COUNT:
         raise CommandError("ERR value is out of range")
+    if count < 0 and not with_scores:
+        return random_reply(session, value.order, -count, lambda pair: bulk(pair[1]))
+    if count < 0:
+        head, width = (b"", 2) if session.resp == 2 else (b"*2\r\n", 1)
+        return random_reply(session, value.order, -count, lambda pair: head + bulk(pair[1]) + double(session.resp, pair[0]), width)
     return pairs_reply(session.resp, drawn(session.server.rng, value.order, count), with_scores=with_scores)
 
 

@@ -24,6 +24,7 @@ from hypercache.resp.execution.incremental import at_length
 from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
+from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, Needs, Walk, command
 
 if TYPE_CHECKING:
@@ -212,9 +213,10 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
 def mget(session: Session, args: list[bytes]) -> bytes:
     """Answer the values of several keys; where one holds no string, it is as if there was none."""
     get = session.store.peek if session.no_touch else session.store.get
-    null = nil(session.resp)
-    parts = [b"*%d\r\n" % (len(args) - 1)]
-    for key in args[1:]:
+    null, keys = nil(session.resp), args[1:]
+    check_repeats(session, keys, lambda key: len(value) if type(value := session.store.peek(key)) is bytes else 0)
+    parts = [b"*%d\r\n" % len(keys)]
+    for key in keys:
         value = get(key)
         parts.append(b"$%d\r\n%b\r\n" % (len(value), value) if type(value) is bytes else null)
     return b"".join(parts)

@@ -1,0 +1,105 @@
+"""The output limit, applied before a reply is built.
+
+A reply may exceed ``resp.output_max`` by the stored data that it returns: a client that asks for a large value gets it. What the
+limit bounds is repetition, as in ``MGET k k k …`` or ``SRANDMEMBER s -100000``, with which a short request could otherwise
+allocate any amount of memory.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from hypercache.errors import CommandError
+from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, REPLY_UNCHECKED_BYTES
+from hypercache.resp.replies import error
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable, Iterable, Sequence
+
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+_Item = TypeVar("_Item")
+_Name = TypeVar("_Name", bound="Hashable")
+
+_TOO_LARGE: Final = "ERR the reply would exceed the output limit (resp.output_max)"
+_FRAMING_BYTES: Final = len(b"$0\r\n\r\n")
+_DRAWS_PER_BATCH: Final = 1 << 16
+
+
+class Repeats:
+    """Counts the bytes that one reply repeats.
+
+    A command that ``writes`` has the default limit whatever the setting is: replicas replay it, and all must decide alike.
+    """
+
+    def __init__(self, session: Session, *, writes: bool = False) -> None:
+        self._left = OUTPUT_BUFFER_MAX_BYTES if writes else _limit(session)
+        self._seen: set[Hashable] = set()
+
+    def add(self, size: int, times: int = 1) -> None:
+        """Count repetitions of an element of ``size`` bytes. Raises CommandError above the limit."""
+        self._left -= times * (size + _FRAMING_BYTES)
+        if self._left < 0:
+            raise CommandError(_TOO_LARGE)
+
+    def note(self, name: Hashable, size: int) -> None:
+        """Count an element if its name was noted before. Raises CommandError above the limit."""
+        if name in self._seen:
+            self.add(size)
+        else:
+            self._seen.add(name)
+
+
+def check_repeats(session: Session, names: Sequence[_Name], size_of: Callable[[_Name], int], *, writes: bool = False) -> None:
+    """Raise CommandError if a reply with one element per name would repeat too many bytes."""
+    if len(set(names)) < len(names):
+        repeats = Repeats(session, writes=writes)
+        for name, count in Counter(names).items():
+            if count > 1:
+                repeats.add(size_of(name), count - 1)
+
+
+def random_reply(session: Session, items: Sequence[_Item], count: int, encode: Callable[[_Item], bytes], width: int = 1) -> bytes:
+    """Return an array of ``count`` random items, drawn with replacement. ``encode`` returns ``width`` elements for an item.
+
+    Raises CommandError if the reply would repeat too many bytes.
+    """
+    repeats = Repeats(session)
+    encoded: dict[int, bytes] = {}
+    chunks = [b"*%d\r\n" % (count * width)]
+    for done in range(0, count, _DRAWS_PER_BATCH):
+        indexes = session.server.rng.choices(range(len(items)), k=min(_DRAWS_PER_BATCH, count - done))
+        for index, times in Counter(indexes).items():
+            is_new = index not in encoded
+            if is_new:
+                encoded[index] = encode(items[index])
+            repeats.add(len(encoded[index]) - _FRAMING_BYTES, times - is_new)
+        chunks.append(b"".join(map(encoded.__getitem__, indexes)))
+    return b"".join(chunks)
+
+
+def read_refusal(session: Session, entry: Command, size: int) -> bytes | None:
+    """Return the error that replaces the next command of a transaction whose replies have ``size`` bytes so far, or None.
+
+    Only reads are refused, and only when the replies exceed the limit by the size of the whole store.
+    """
+    is_read = "readonly" in entry.flags and not entry.runs_script
+    return error(_TOO_LARGE) if is_read and size > _limit(session) + session.store.used_bytes() else None
+
+
+def transaction_replies(
+    session: Session, queued: Iterable[tuple[Command, list[bytes]]], run: Callable[[Session, Command, list[bytes]], bytes | None]
+) -> list[bytes]:
+    """Run the commands of a transaction and return their replies (see `read_refusal`)."""
+    replies, size = [], 0
+    for entry, request in queued:
+        refusal = read_refusal(session, entry, size) if size > REPLY_UNCHECKED_BYTES else None
+        replies.append(refusal or run(session, entry, request) or b"")
+        size += len(replies[-1])
+    return replies
+
+
+def _limit(session: Session) -> int:
+    return max(session.server.output_max(), REPLY_UNCHECKED_BYTES)
