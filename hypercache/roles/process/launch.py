@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
+from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import take_signals
@@ -78,6 +79,7 @@ class Launch(Service):
 
     def privilegedStartService(self) -> None:
         """Make the role of a daemon."""
+        log_fatal_signals(self._twistd, self._directory)
         if self._forks:
             try:
                 # twistd may have gone elsewhere; what the settings name is where it was started.
