@@ -535,6 +535,8 @@ SCRIPT_ATTEMPTS_MAX_COUNT: Final = 100
 ASIDE_FIRST_SECONDS: Final = 0.02
 ASIDE_SLICE_SECONDS: Final = 0.01
 BUSY_SECONDS: Final = 5.0
+# How long a node that stops waits for a script that has written. After that it keeps nothing of the script.
+SCRIPT_STOP_SECONDS: Final = 20.0
 
 # Start and shutdown: how often a service manager hears that they go on, and for how long twistd waits for a daemon's start.
 MANAGER_PATIENCE_SECONDS: Final = 10.0

@@ -78,6 +78,7 @@ class Changes:
         self._lapsed_by: list[Sink] = []
         self._floors: dict[str, int] = {}
         self._scheduled = False
+        self._closed = False
         # Whether sinks were told of something since their last turn.
         self._told = False
         self.active = False
@@ -117,6 +118,10 @@ class Changes:
             self.active = False
             self._keyspace.stop_journals()
 
+    def close(self) -> None:
+        """Report no more changes to any sink, not even those that are noted already."""
+        self._closed = True
+
     def _start_journals(self) -> None:
         self._keyspace.start_journals(self._before_flush, received=bool(self._received_by), lapsed=bool(self._lapsed_by))
 
@@ -155,7 +160,7 @@ class Changes:
         Args:
             halves: whether that includes what something is in the midst of.
         """
-        if not self.active:
+        if not self.active or self._closed:
             return
         self.plans.clear()
         own = halves or not self.halfway()

@@ -153,7 +153,7 @@ class ServerContext:
         # Whether commands may have to wait: for the end of a pause, or of what is aside.
         self.halts = bool(self._pause_until_ms) or self.aside.away
         if self.core is not None:
-            self.core.paused = self.halts or bool(self._write_refusal) or self.observed.sees_all
+            self.core.paused = self.halts or self.aside.closed or bool(self._write_refusal) or self.observed.sees_all
             self.core.lacks_features = bool(self.unsupported)
             self.core.slow_ns = self.observed.slow_ns
 

@@ -19,9 +19,11 @@ from hypercache.cluster.history import founding_wait
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
 from hypercache.limits import (
+    DRAIN_SECONDS,
     EXPIRY_TICK_SECONDS,
     READY_STALLED_SECONDS,
     REST_TICK_SECONDS,
+    SCRIPT_STOP_SECONDS,
     TENDING_PAUSE_SECONDS,
     TENDING_STEP_SECONDS,
 )
@@ -34,8 +36,9 @@ from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp import ServerContext
 from hypercache.roles.base import Basis
 from hypercache.roles.process.last_copy import LastCopy
+from hypercache.roles.process.script_stop import finish_script
 from hypercache.roles.process.step_down import hand_over
-from hypercache.roles.process.tuning import log_of_scripts, report_failure
+from hypercache.roles.process.tuning import log_of_scripts, report_failure, too_slow
 from hypercache.roles.role import Role
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
@@ -296,8 +299,12 @@ class NodeService(Role):
         last_copy = LastCopy(
             self.settings, control, self.sharing.ring, self.keyspace, link_to=self.peering.link_to, clock=self._reactor
         )
-        self.clients.server.scripting.stop()
-        yield ensureDeferred(last_copy.around(self._step_down))
+        yield ensureDeferred(self._finish_script())
+        if self.clients.server.aside.abandoned:
+            # A handover would give the script's writes to other nodes.
+            self.replication.catching_up.stop()
+        else:
+            yield ensureDeferred(last_copy.around(self._step_down))
         yield ensureDeferred(self._drain_clients())
         yield self.agreement.control.resign()
         self.sharing.quorum.stop()
@@ -324,10 +331,18 @@ class NodeService(Role):
         await hand_over(self.clients.server, self.agreement.control, self._reactor)
 
     async def _drain_clients(self) -> None:
-        """Accept no more clients, and close each one after its last reply."""
+        """Accept no more clients, close each one after its last reply, and send the replicas what is left."""
         self._begin_stop()
         await self.ports.close("resp", CLUSTER_CLIENTS)
-        await let_replies_out(self.clients, self._reactor, self.replicator.flush())
+        await let_replies_out(self.clients, self._reactor)
+        # Another node, or a client that has gone, may have started a script.
+        self.clients.server.aside.close()
+        await self._finish_script()
+        await self.replicator.flush().addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)
+
+    async def _finish_script(self) -> None:
+        timeout = 0.0 if self.persistence.discards_at_stop else SCRIPT_STOP_SECONDS
+        await finish_script(self.clients.server, self.replication.changes, self._reactor, timeout)
 
     # Running
 

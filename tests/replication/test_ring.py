@@ -180,6 +180,25 @@ def test_a_member_that_was_away_gets_its_hints_and_nothing_is_compared(five: Clu
     assert sum(records(node) for node in five.nodes) == 0
 
 
+def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network) -> None:
+    cluster = Cluster(net, 2, 2)
+    cluster.write(KEYS[:1], b"before")
+    cluster.quiet()
+    writer, replica = cluster.holders(KEYS[0])
+    writer.replication.changes.halfway = lambda: True
+    writer.store().put(KEYS[0], b"halfway")
+    results: list[bool] = []
+    for node, peer in ((writer, replica), (replica, writer)):
+        node.replication.anti_entropy.mend(
+            peer.identity.node_id, [(node.store().name, slot_of(KEYS[0]))], lambda _, in_sync: results.append(in_sync)
+        )
+    net.run(0.3)
+    assert (replica.store().get(KEYS[0]), results) == (b"before", [])
+    writer.replication.changes.halfway = lambda: False
+    net.until(lambda: results == [True, True])
+    assert replica.store().get(KEYS[0]) == b"halfway"
+
+
 def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network) -> None:
     cluster = Cluster(net, 3, 2, outbox=20)
     cluster.write(KEYS[:100], b"old")

@@ -94,11 +94,13 @@ def test_a_script_that_never_ends_is_ended() -> None:
     client.send(request("EVALSHA", endless, 0))
     assert other.run("SCRIPT", "KILL") == OK
     assert finish(node, client)[0].startswith(b"-ERR Script killed by user with SCRIPT KILL... ")
-    client.send(request("EVALSHA", writing, 0))
-    assert other.run("SCRIPT", "KILL").startswith(b"-UNKILLABLE ")
-    node.server.scripting.stop()
+    client.send(request("EVALSHA", endless, 0))
+    assert node.server.scripting.stop()
     assert b"this node stops" in finish(node, client)[0]
     assert client.run("EVALSHA", load(client, "return 7"), 0) == integer(7)
+    client.send(request("EVALSHA", writing, 0))
+    assert other.run("SCRIPT", "KILL").startswith(b"-UNKILLABLE ")
+    assert not node.server.scripting.stop()
 
 
 def test_a_script_runs_where_its_keys_are() -> None:

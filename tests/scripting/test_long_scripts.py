@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
+from twisted.internet.defer import ensureDeferred
 
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import NIL2, OK, bulk, integer
+from hypercache.resp.reply_scanner import elements
+from hypercache.roles.process.script_stop import finish_script
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn
@@ -82,13 +87,104 @@ def test_a_script_cannot_catch_its_end() -> None:
     assert finish(node, client)[0].startswith(KILLED)
 
 
-def test_what_has_written_is_not_ended_but_by_a_node_that_stops() -> None:
+def test_a_script_cannot_go_on_in_its_error_handler() -> None:
     node = busy_node()
     client = node.client()
-    client.send(request("EVAL", f"redis.call('set', 'a', 1) {ENDLESS}", 0))
+    client.send(request("EVAL", f"xpcall(function() {ENDLESS} end, function() {ENDLESS} end) {ENDLESS}", 0))
+    assert node.client().run("SCRIPT", "KILL") == OK
+    assert finish(node, client)[0].startswith(KILLED)
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "local t = {} function t.f() return t.f() end t.f()",
+        f"while true do coroutine.resume(coroutine.create(function() {ENDLESS} end)) end",
+        f"string.gsub('a', 'a', function() {ENDLESS} end)",
+        "::again:: goto again",
+    ],
+)
+def test_every_kind_of_loop_can_be_killed(loop: str) -> None:
+    node = busy_node()
+    client = node.client()
+    client.send(request("EVAL", loop, 0))
+    assert node.client().run("SCRIPT", "KILL") == OK
+    assert finish(node, client)[0].startswith(KILLED)
+    assert client.run("EVAL", "return 7", 0) == integer(7)
+
+
+def test_a_script_that_has_written_is_not_ended() -> None:
+    node = busy_node()
+    client = node.client()
+    client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} return redis.call('incr', 'a')", 0))
     assert node.client().run("SCRIPT", "KILL").startswith(b"-UNKILLABLE ")
-    node.server.scripting.stop()
-    assert b"this node stops" in finish(node, client)[0]
+    assert not node.server.scripting.stop()
+    assert finish(node, client) == [integer(2)]
+
+
+def test_a_stop_does_not_end_a_script_in_a_transaction() -> None:
+    node = busy_node()
+    client = node.client()
+    script = f"{LONG} return redis.call('incr', 'b')"
+    client.send(request("MULTI") + request("DECR", "a") + request("EVAL", script, 0) + request("EXEC"))
+    assert not node.server.scripting.stop()
+    assert finish(node, client)[0].endswith(b"*2\r\n" + integer(-1) + integer(1))
+
+
+@pytest.mark.parametrize("in_time", [True, False])
+def test_a_stop_reports_all_writes_of_a_script_or_none(in_time: bool) -> None:
+    node = busy_node()
+    reported: list[bytes] = []
+
+    class Log(Sink):
+        def changed(self, store: object, whole: dict[bytes, object], deadlines: object) -> None:
+            reported.extend(whole)
+
+    changes = Changes(node.keyspace, node.net.clock)
+    changes.add(Log())
+    node.client().send(request("EVAL", f"redis.call('decr', 'a') {LONG if in_time else ENDLESS} redis.call('incr', 'b')", 0))
+    waiting = ensureDeferred(finish_script(node.server, changes, node.net.clock, 0.2))
+    turn(node, 250)
+    assert waiting.called
+    assert node.server.aside.abandoned is not in_time
+    changes.drain()
+    assert sorted(reported) == ([b"a", b"b"] if in_time else [])
+    assert node.net.clock.getDelayedCalls() == []
+
+
+def test_no_script_starts_at_the_end_of_a_stop() -> None:
+    node = busy_node()
+    client = node.client()
+    script = "return redis.call('incr', 'a')"
+    assert client.run("EVAL", script, 0) == integer(1)
+    node.server.aside.close()
+    assert client.run("EVAL", script, 0).startswith(b"-ERR this node stops")
+    assert client.run("GET", "a") == bulk(b"1")
+
+
+@pytest.mark.parametrize("way", ["alone", "many arguments", "transaction", "forwarded"])
+def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: str) -> None:
+    net = Net(2 if way == "forwarded" else 1)
+    node = make_busy(net.nodes[1])
+    observed, client = node.server.observed, net.nodes[len(net.nodes)].client()
+    for each in net.nodes.values():
+        each.server.observed.timer = lambda: int(net.clock.seconds() * 1e9)
+    observed.latency_threshold = 100
+    asked = request("EVAL", LONG, 1, net.key_of(1), *["x"] * (300 if way == "many arguments" else 0))
+    client.send(request("MULTI") + asked + request("EXEC") if way == "transaction" else asked)
+    turn(node, 2)
+    assert node.server.aside.away
+    net.clock.advance(0.5)
+    finish(node, client)
+    reader = node.client()
+    (logged,) = elements(reader.run("SLOWLOG", "GET"))
+    assert int(elements(logged)[2][1:]) >= 500_000
+    assert b"EVAL" in logged
+    assert b"command" in reader.run("LATENCY", "LATEST")
+    stats = re.search(rb"cmdstat_eval:calls=(\d+),usec=(\d+)", client.run("INFO", "commandstats"))
+    assert stats is not None
+    assert int(stats[1]) == 1
+    assert int(stats[2]) >= 500_000
 
 
 def test_a_transaction_with_a_script_is_set_aside_whole() -> None:

@@ -676,7 +676,7 @@ cdef class Engine:
         took = max(<int64_t>0, now - core.since_ns)
         core.since_ns = now
         if reply is None:
-            self.take_replies(self.other.answer_later(arguments), out)
+            self.take_replies(self.other.answer_later(arguments, took), out)
             return True
         if core.blocks[op] and reply in _NOTHING and core.entries[op].blocks.seconds(arguments) is not None:
             # It is tried again there, and waits.

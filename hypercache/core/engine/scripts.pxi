@@ -481,7 +481,7 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
     if found is not None:
         # Others wait for it by now, and hear the reply.
         aside.leave(caller.session)
-        caller.take_replies(caller.other.answer_later(caller.list_of(&requests[count])), out)
+        caller.take_replies(caller.other.answer_later(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
         return count + 1
     if programme.serves_others:
         core.server.waiting.serve()

@@ -173,7 +173,7 @@ class RingReplicator(Sink):
             return
         # Until the first member there is nobody to tell, and nothing is noted.
         self.activate()
-        self._changes.drain()
+        self._changes.drain(halves=False)
         if not link.extended:
             # It knows no stamps, and says nothing of what it holds: it gets all of which this node is the primary.
             peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
@@ -240,6 +240,10 @@ class RingReplicator(Sink):
     def is_crowded(self) -> bool:
         """Say whether a member that is there has much to hear yet."""
         return any(peer.link is not None and peer.feed.outbox.is_crowded for peer in self._peers.values())
+
+    def is_half_written(self, store: Store, keys: Iterable[bytes]) -> bool:
+        """Return whether a script that has not ended may have written one of these keys: no member may get such a record yet."""
+        return self._changes.halfway() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
 
     def flush(self) -> Deferred[None]:
         """Return a Deferred that fires when every linked member has everything."""

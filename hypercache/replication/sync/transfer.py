@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
@@ -78,7 +79,8 @@ class Shipment:
         store = self._anti_entropy.keyspace.stores.get(self._store)
         if self._over:
             return 0
-        if link is None or store is None:
+        upcoming = islice(self._keys, ANTI_ENTROPY_SLICE_COUNT)
+        if link is None or store is None or self._anti_entropy.replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
         longest = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)

@@ -48,13 +48,27 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     observed = session.server.observed
     began = observed.timer()
     try:
-        return entry.function(session, request)
+        reply = entry.function(session, request)
     except Exception as failure:  # noqa: BLE001 - one command's bug must not take the connection or the node along
-        return explain(session, entry, failure)
-    finally:
-        took = observed.took_ns = observed.timer() - began
-        if took >= observed.slow_ns and entry.name not in _NOT_SLOW:
-            observed.note_slow(session, request, took // 1000)
+        reply = explain(session, entry, failure)
+    took = observed.took_ns = observed.timer() - began
+    if reply is None and note_suspended(session, entry, request):
+        return None
+    if took >= observed.slow_ns and entry.name not in _NOT_SLOW:
+        observed.note_slow(session, request, took // 1000)
+    return reply
+
+
+def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bool:
+    """If the command that has just run was suspended (`Aside`), have its whole duration logged when it ends, and return True."""
+    aside, observed = session.server.aside, session.server.observed
+    if not aside.has_suspended(session):
+        return False
+    began = observed.timer() - observed.took_ns
+    aside.entry = entry
+    if entry.name not in _NOT_SLOW:
+        aside.on_end = lambda: observed.note_slow(session, request, (observed.timer() - began) // 1000)
+    return True
 
 
 def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | None:

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
+from hypercache.resp.execution.call import note_suspended
 from hypercache.resp.execution.deferred_reply import Run, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.local_run import run_here
@@ -198,8 +199,13 @@ class Engine(Executor):
         self._begin(requests, replies)
         return self._joined(replies)
 
-    def answer_later(self, request: list[bytes]) -> bytes | list[bytes]:
-        """Wait for the reply to a request that was run elsewhere (`Session.later`); return it where it is there."""
+    def answer_later(self, request: list[bytes], took_ns: int) -> bytes | list[bytes]:
+        """Wait for the reply to a request that the compiled engine ran for ``took_ns``; return it if it is there already."""
+        entry = self._table.resolve(request)
+        assert entry is not None, "it has run"
+        entry.calls += 1
+        self._session.server.observed.took_ns = took_ns
+        note_suspended(self._session, entry, request)
         replies: list[bytes] = []
         self.stalled_requests = [request]
         if self._hand_over():
@@ -294,10 +300,12 @@ class Engine(Executor):
         """Have the first waiting command answered, with those like it behind it. Returns whether the replies are there already."""
         session = self._session
         if session.later is not None:
+            ran_ns = session.server.observed.took_ns if session.server.aside.has_suspended(session) else 0
             start, session.later = session.later, None
             entry = self._table.resolve(self.stalled_requests[0])
             assert entry is not None
             run = self._run_of([entry], None, writes=True)
+            run.since_ns -= ran_ns
             session.trace = None
             start(lambda reply: self._answered(run, [reply]))
             # It may have been answered already.

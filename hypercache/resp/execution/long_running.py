@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
 
     Work = Callable[[], bytes]
 
@@ -38,11 +39,18 @@ class Aside:
         # Has the other stack run some work; returns what came of it, or that it has left. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
         self.away = False
+        self.abandoned = False  # whether the suspended work will never end
+        self.closed = False  # whether new work is refused, because the node stops
+        # About the suspended work: the command that it is, if that is known, and what is called before its reply is delivered.
+        self.entry: Command | None = None
+        self.on_end: Callable[[], None] | None = None
         self.came_back: Callable[[], None] = lambda: None  # called when it has ended
         # The time for which the work runs, and when its slice ends: 0 until it has looked at the clock.
         self._began_ms = 0
         self._until = 0.0
         self._stack: Any = None
+        self._suspended: Session | None = None
+        self._resumption: Any = None
         self._done: Callable[[bytes], None] | None = None
         # Who waits until nothing is aside.
         self._behind: list[Callable[[], None]] = []
@@ -59,9 +67,11 @@ class Aside:
         self.switch = self._stack.switch
 
     def run(self, session: Session, work: Work) -> bytes | None:
-        """Run some work. Returns None where the reply comes by `Session.later`."""
+        """Run some work. Returns None where the reply comes by `Session.later`. Raises CommandError after `close`."""
         if self.switch is None or self.is_within:
             return work()
+        if self.closed:
+            raise CommandError("ERR this node stops; the script was not run")
         if self._server.core is not None:
             self._server.core.hand_in()
         found = self.switch(work)
@@ -77,8 +87,22 @@ class Aside:
         """Take note that the work has left; its reply comes by `Session.later`."""
         self._began_ms = session.keyspace.now_ms
         self._set_away(away=True)
-        self._clock.callLater(0, self._go_on)
-        session.later = self._wait
+        self._resumption = self._clock.callLater(0, self._go_on)
+        self._suspended, session.later = session, self._wait
+
+    def has_suspended(self, session: Session) -> bool:
+        """Return whether the reply that a session has just deferred is that of the suspended work."""
+        return session is self._suspended and self._done is None
+
+    def close(self) -> None:
+        """Refuse new work."""
+        self.closed = True
+        self._server.choose_engine()
+
+    def abandon(self) -> None:
+        """Never resume the suspended work. No command on data runs after this."""
+        self.abandoned = True
+        self._resumption.cancel()
 
     def answer(self, session: Session, work: Work, done: Callable[[bytes], None]) -> None:
         """Run some work as soon as nothing is aside; ``done`` is called with the reply, or the error, now or later."""
@@ -131,9 +155,12 @@ class Aside:
         found = self._stack.switch(None)
         keyspace.advance(now_ms)
         if found is LEFT:
-            self._clock.callLater(0, self._go_on)
+            self._resumption = self._clock.callLater(0, self._go_on)
             return
         self._set_away(away=False)
+        on_end, self.on_end, self.entry, self._suspended = self.on_end, None, None, None
+        if on_end is not None:
+            on_end()
         done, self._done = self._done, None
         assert done is not None, "somebody waits for it"
         done(self._reply(found) if isinstance(found, Exception) else found)

@@ -45,6 +45,7 @@ class Draft:
         self._copied: set[bytes] = set()
         self.marks = {key: base.content_mark(key) for key in watched}  # by key, what it was like when it was looked at first
         self.writes: list[list[bytes]] = []  # what is to be done to the store
+        self.fault: bytes | None = None  # the error line with which the draft was discarded
 
     @property
     def is_current(self) -> bool:
@@ -205,7 +206,9 @@ class Attempts:
         session.server.aside.answer(own, lambda: self._work(own), partial(self._ran, draft))
 
     def _ran(self, draft: Draft, reply: bytes) -> None:
-        if draft.writes:
+        if draft.fault is not None:
+            self._done(error(draft.fault.decode()))
+        elif draft.writes:
             submit(self._session, batch_request(draft.marks, (), draft.writes), partial(self._written, reply))
         elif draft.is_current:
             self._done(reply)

@@ -40,7 +40,7 @@ _NO_ARGUMENTS: Final = b"Please specify at least one argument for this redis lib
 _OTHER_STORE: Final = b"SELECT is not allowed from script where keys have a slot, or the store a level"
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
 _KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
-_STOPPED: Final = b"ERR this node stops; the script has ended halfway"
+_STOPPED: Final = b"ERR this node stops; the script was ended, and none of its writes are kept"
 _TOO_LONG: Final = b"the reply is too long for the memory that the script has left"
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
 _DOLLAR, _COLON, _MINUS = b"$:-"
@@ -136,7 +136,13 @@ class Scripting:
 
             def draft(done: Callable[[bytes], None]) -> None:
                 def work(own: Session) -> bytes:
-                    return self.run(own, script, request, reads_only=reads_only) or b""
+                    observed = self._server.observed
+                    began = observed.timer()
+                    reply = self.run(own, script, request, reads_only=reads_only)
+                    took = observed.timer() - began
+                    if took >= observed.slow_ns:
+                        observed.note_slow(session, request, took // 1000)
+                    return reply or b""
 
                 self.attempt(session, {}, request[3 : 3 + int(request[2])], work, done)
 
@@ -264,10 +270,19 @@ class Scripting:
             raise CommandError(self.busy_line)
         run.fault = _KILLED
 
-    def stop(self) -> None:
-        """Have the script that runs end, whatever it has done: the node stops."""
-        if self.running is not None:
-            self.running.fault = _STOPPED
+    def stop(self) -> bool:
+        """End the running script if that leaves nothing half done; return whether it will end.
+
+        That is so if it runs on a draft, or if it has not written and is not part of a transaction.
+        """
+        run, entry = self.running, self._server.aside.entry
+        if run is None:
+            return False
+        if run.draft is not None:
+            run.fault = run.draft.fault = _STOPPED
+        elif not run.wrote and entry is not None and entry.runs_script:
+            run.fault = _STOPPED
+        return run.fault is not None
 
     # What scripts ask for
 

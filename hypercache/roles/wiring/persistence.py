@@ -260,6 +260,11 @@ class LocalPersistence:
 
     # Stop
 
+    @property
+    def discards_at_stop(self) -> bool:
+        """Whether the node stops by SHUTDOWN NOSAVE."""
+        return self._save_at_stop is False
+
     def stop(self) -> Deferred[None]:
         """Write what is left, and let go of the files; nothing may change any more."""
         stopped: Deferred[None] = Deferred()
@@ -272,7 +277,7 @@ class LocalPersistence:
         self._changes.drain()
         if wanted is None:
             wanted = self.mode == "snapshot" and bool(self._points) and saver.changes > 0
-        if wanted:
+        if wanted and not self._changes.halfway():
             saver.hurry()
             saver.save(lambda _: self._end(stopped), hurried=True)
         else:
