@@ -136,7 +136,10 @@ class Raft:
 
     @property
     def hears_leader(self) -> bool:
-        """Whether this node is, or has within an election timeout heard, a leader, and helps no other (dissertation, 4.2.3)."""
+        """Whether this node leads, or heard from a leader within an election timeout.
+
+        If so it denies votes (dissertation, 4.2.3).
+        """
         if not self.options.check_quorum:
             return False
         return isinstance(self.role, Leader) or self._contact < self.options.election_ticks

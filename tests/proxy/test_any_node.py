@@ -200,4 +200,4 @@ def test_members_are_listed_from_what_is_known_and_changed_by_a_node() -> None:
     assert client.run("HYPERCACHE.NODE", "DRAIN", 7) == OK
     assert client.run("HYPERCACHE.NODE", "LEAVE") == OK
     assert whole.link.asked == [request("hypercache.node", "weight", 7, 0), request("hypercache.node", "remove", 99)]
-    assert client.run("HYPERCACHE.NODE", "TRANSFER", 7).startswith(b"-ERR to be asked of the leader")
+    assert client.run("HYPERCACHE.NODE", "TRANSFER", 7).startswith(b"-ERR send this command to the leader")

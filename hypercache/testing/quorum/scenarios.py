@@ -1,4 +1,4 @@
-"""Faults that follow one another with a purpose: what chance alone brings about too seldom."""
+"""Scripted fault sequences, for situations that random faults produce too rarely."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _PATIENCE_SECONDS: Final = 9.0
 
 
 class Stories:
-    """Plays stories in a world."""
+    """Runs scripted fault sequences in a world."""
 
     def __init__(self, world: World, replicas: int) -> None:
         self._world = world
@@ -25,29 +25,29 @@ class Stories:
         self._replicas = replicas
 
     def usurp(self) -> None:
-        """A primary is passed over and does not hear of it, until its successor has served for a while."""
+        """A primary is replaced and does not learn of it until its successor has served for a while."""
         world, random = self._world, self._random
         found = self._serving()
         if found is None:
             return
         slot, old = found
         node = world.nodes[old]
-        way = random.choice(("lag", "deaf", "mate", "lead", "sleep", "cut"))
-        heard = set(world.nodes) if way == "deaf" else {old}
+        variant = random.choice(("lag", "deaf", "mate", "lead", "sleep", "cut"))
+        heard = set(world.nodes) if variant == "deaf" else {old}
         mate = random.choice(world.control.state.acting[slot].active)
-        if way == "mate":
-            # One replica is heard by both, and has both from their own mouths alone.
+        if variant == "mate":
+            # One replica stays connected to both primaries, and knows of them only through their own messages.
             heard.add(mate)
         pairs = world.network.separate([old], [other for other in world.nodes if other not in heard])
-        if way in ("lag", "deaf", "mate"):
-            # It goes on asking for leases.
-            world.lagging.update((old, mate) if way == "mate" else (old,))
+        if variant in ("lag", "deaf", "mate"):
+            # The old primary keeps requesting leases.
+            world.lagging.update((old, mate) if variant == "mate" else (old,))
             world.shunned.add(old)
             world.control.shun(old)
-        elif way == "lead" and not world.control.misled:
+        elif variant == "lead" and not world.control.misled:
             world.control.depose(frozenset((old,)))
-        elif way == "sleep":
-            # What it asked for is answered while it sleeps; what others do, it does not hear of.
+        elif variant == "sleep":
+            # Its lease request is granted while it is paused, and it misses the later log entries.
             world.lagging.add(old)
             self._when(lambda: node.is_asking, 0.0, node.sleep, node.sleep)
         else:
@@ -57,7 +57,7 @@ class Stories:
             world.network.mend(pairs)
             world.lagging.difference_update((old, mate))
             world.shunned.discard(old)
-            if way == "lead":
+            if variant == "lead":
                 world.control.enlighten()
 
         def wake() -> None:
@@ -67,13 +67,13 @@ class Stories:
         def cut() -> None:
             pairs.extend(world.network.separate([old], [other for other in world.nodes if other != old]))
 
-        if way == "deaf":
-            # It has promised its successor; of what that one writes it hears nothing.
+        if variant == "deaf":
+            # It has already responded to its successor's takeover, but receives none of its writes.
             self._when(lambda: self._serves_but(slot, old), 0.0, cut, cut)
         self._when(lambda: self._serves_but(slot, old), random.uniform(0.3, 2.5), wake, end)
 
     def relay(self) -> None:
-        """A primary is cut off, its successor serves and is cut off too; the first one, who knows nothing, is there again."""
+        """A primary is isolated, its successor serves and is isolated too, and then the outdated first one returns."""
         world, random = self._world, self._random
         found = self._serving()
         if found is None:
@@ -85,16 +85,16 @@ class Stories:
         pairs = world.network.separate([old, *mates], rest)
 
         def turn() -> None:
-            heir = world.control.state.acting[slot].primary
-            others = [other for other in (*world.nodes, CONTROL) if other != heir]
-            more = world.network.separate([heir], others) if heir else []
-            world.network.mend(pair for pair in pairs if pair not in more and heir not in pair)
+            successor = world.control.state.acting[slot].primary
+            others = [other for other in (*world.nodes, CONTROL) if other != successor]
+            more = world.network.separate([successor], others) if successor else []
+            world.network.mend(pair for pair in pairs if pair not in more and successor not in pair)
             self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(more + pairs))
 
         self._when(lambda: self._serves_but(slot, old), random.uniform(0.1, 1.5), turn, lambda: world.network.mend(pairs))
 
     def flap(self) -> None:
-        """A primary that nobody hears writes, and begins again at once; it is heard for a while, and then no more."""
+        """An isolated primary writes and immediately starts a new epoch. It is reachable for a while, then isolated again."""
         world, random = self._world, self._random
         found = self._serving()
         if found is None:
@@ -118,7 +118,7 @@ class Stories:
         self._after(random.uniform(0.2, 1.0), turn)
 
     def handover(self) -> None:
-        """A plan becomes active, and the primary that was ready for it does not hear of that for a while."""
+        """A plan completes, and the old primary, which had reported ready, does not learn of it for a while."""
         world, random = self._world, self._random
         found = self._serving()
         if found is None or world.control.state.plan:
@@ -151,7 +151,7 @@ class Stories:
         self._when(ready, 0.0, hide, end)
 
     def renew(self) -> None:
-        """A primary that is ready for a plan of two slots starts anew, and serves again before the other slot is ready."""
+        """A primary that is ready for a two-slot plan restarts, and serves again before the other slot is ready."""
         world, random = self._world, self._random
         state = world.control.state
         if state.plan or len(state.acting) < 2:
@@ -161,7 +161,7 @@ class Stories:
         if not first or not second or first == second:
             return
         lists = {each: tuple(random.sample(list(world.nodes), self._replicas)) for each in (slot, other)}
-        # The other slot gets on no further for now.
+        # Block the other slot's progress for now.
         pairs = world.network.separate([second], [node for node in lists[other] if node != first])
         world.control.propose(lists)
         node = world.nodes[first]
@@ -180,7 +180,7 @@ class Stories:
         def restart() -> None:
             node.die(durable=True, stale=False)
             node.start()
-            # The planned nodes hear nothing of what it writes in its new life.
+            # The planned replicas receive none of its writes after the restart.
             unheard = world.network.separate([first], [each for each in lists[slot] if each not in state.acting[slot].active])
             self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(unheard))
             self._when(serves_again, random.uniform(0.0, 0.6), end, end)
@@ -202,18 +202,18 @@ class Stories:
         return primary not in (0, old) and world.nodes[primary].serves(slot)
 
     def _when(self, condition: Callable[[], bool], delay: float, then: Callable[[], None], otherwise: Callable[[], None]) -> None:
-        """Do one thing some time after a condition has come true, or another when that takes too long."""
+        """Call ``then`` ``delay`` seconds after a condition becomes true, or ``otherwise`` on a timeout."""
         deadline = self._world.clock.seconds() + _PATIENCE_SECONDS
 
-        def look() -> None:
+        def poll() -> None:
             if condition():
                 self._after(delay, then)
             elif self._world.clock.seconds() > deadline:
                 self._after(0.0, otherwise)
             else:
-                self._after(_POLL_SECONDS, look)
+                self._after(_POLL_SECONDS, poll)
 
-        look()
+        poll()
 
     def _after(self, delay: float, call: Callable[[], None]) -> None:
         def happen() -> None:

@@ -1,8 +1,8 @@
-"""Simulations of `quorum` stores: what nodes run for them, on nodes that fail in every way that the rules allow for.
+"""One seeded run of the quorum simulator: the real `quorum` store code under every fault that the rules allow.
 
-A run is drawn from its seed: how many nodes, which lists, which faults. Its clients' history must be linearizable, key by key:
-nothing acknowledged is lost, and no former primary shows something old. At the end everything is put right, and then every slot
-whose majority has not forgotten must be served again, and all its replicas hold the same.
+The seed determines the nodes, replica lists and faults. The clients' history must be linearizable per key: no acknowledged write is
+lost, and no former primary serves stale data. After all faults are repaired, every slot whose majority still has its data must be
+served again, with equal replicas.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ _STEP_SECONDS: Final = 0.5
 
 
 class DataScenario(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is like."""
+    """The parameters of a run."""
 
     nodes: int
-    replicas: int  # how long a slot's lists are
-    slots: int  # how many slots there are, at most 3
+    replicas: int  # replicas per slot
+    slots: int  # number of slots, at most 3
     faults: DataFaults
-    clients: int = 4  # how many ask at a time
-    think: float = 0.3  # how long each waits between two operations, on the average, seconds
-    ttl: float = 0.1  # how likely a SET carries a time to live
-    jitter: float = 0.01  # how much longer than a millisecond a message may take, seconds
-    pace: float = 0.0  # how long it may take until a replica is sent what it lacks, seconds
-    disk: float = 0.0  # how long a disk may take to make durable what a node holds, seconds; 0 for no time
-    keys: int = 3  # how many keys of each slot are asked for, at most 3
-    reads: float = 0.4  # how much of what is asked is a read
+    clients: int = 4  # number of concurrent clients
+    think: float = 0.3  # mean think time between operations, in seconds
+    ttl: float = 0.1  # probability that a SET has a TTL
+    jitter: float = 0.01  # maximum message latency above 1 ms, in seconds
+    pace: float = 0.0  # maximum delay before a replica's pull is served, in seconds
+    disk: float = 0.0  # maximum duration of a disk sync in seconds; 0 for instant
+    keys: int = 3  # keys used per slot, at most 3
+    reads: float = 0.4  # fraction of operations that are reads
 
 
 DataScenarioMaker: TypeAlias = "Callable[[int], DataScenario]"
@@ -49,123 +49,123 @@ DataScenarioMaker: TypeAlias = "Callable[[int], DataScenario]"
 
 
 def data_scenario_of(seed: int) -> DataScenario:
-    """Return what the run of a number is like: most are mixed, some go for one kind of trouble."""
+    """Return the scenario for a seed: either mixed or focused on one kind of fault."""
     return (mixed, mixed, failovers, leases, plans, forgetting, outages, emptying)[seed % 8](seed)
 
 
 def mixed(seed: int) -> DataScenario:
-    """A bit of everything; each run leaves some kinds of faults out, so that others have more room."""
-    chance = random.Random(seed)
-    weights = {kind: 0.0 if chance.random() < 0.3 else getattr(DataFaults(), kind) for kind in DATA_FAULT_KINDS}
+    """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
+    rng = random.Random(seed)
+    weights = {kind: 0.0 if rng.random() < 0.3 else getattr(DataFaults(), kind) for kind in DATA_FAULT_KINDS}
     faults = DataFaults(
-        every=chance.choice((0.6, 1.2, 2.5)),
-        durable=chance.choice((0.0, 0.5, 1.0)),
-        kind=chance.choice((0.0, 0.9, 1.0)),
-        loss=chance.choice((0.0, 0.0, 0.05, 0.2)),
-        doubling=chance.choice((0.0, 0.1)),
-        stray=chance.choice((0.0, 0.05)),
+        every=rng.choice((0.6, 1.2, 2.5)),
+        durable=rng.choice((0.0, 0.5, 1.0)),
+        kind=rng.choice((0.0, 0.9, 1.0)),
+        loss=rng.choice((0.0, 0.0, 0.05, 0.2)),
+        doubling=rng.choice((0.0, 0.1)),
+        stray=rng.choice((0.0, 0.05)),
         **weights,
     )
-    nodes = chance.choice((3, 4, 5))
+    nodes = rng.choice((3, 4, 5))
     return DataScenario(
         nodes=nodes,
-        replicas=chance.choice((3, 3, 3, min(nodes, 5), 2)),
-        slots=chance.choice((1, 2, 3)),
+        replicas=rng.choice((3, 3, 3, min(nodes, 5), 2)),
+        slots=rng.choice((1, 2, 3)),
         faults=faults,
-        jitter=chance.choice((0.004, 0.05)),
-        pace=chance.choice((0.0, 0.0, 3.0)),
-        disk=chance.choice((0.0, 0.02, 0.2)),
+        jitter=rng.choice((0.004, 0.05)),
+        pace=rng.choice((0.0, 0.0, 3.0)),
+        disk=rng.choice((0.0, 0.02, 0.2)),
     )
 
 
 def failovers(seed: int) -> DataScenario:
-    """Primaries are cut off one after the other, with writes that nobody else has: what a former primary wrote must not win."""
-    chance = random.Random(seed)
-    faults = data_only(every=chance.choice((2.0, 4.0)), relay=4.0, flap=3.0, usurp=2.0, isolate=1.0, split=1.0, jump=1.0, stray=0.1)
-    replicas = chance.choice((3, 3, 5))
-    jitter, pace, keys = chance.choice((0.01, 0.1)), chance.choice((0.0, 3.0)), chance.choice((1, 2))
+    """Successive primaries are isolated with unreplicated writes. A former primary's writes must not win."""
+    rng = random.Random(seed)
+    faults = data_only(every=rng.choice((2.0, 4.0)), relay=4.0, flap=3.0, usurp=2.0, isolate=1.0, split=1.0, jump=1.0, stray=0.1)
+    replicas = rng.choice((3, 3, 5))
+    jitter, pace, keys = rng.choice((0.01, 0.1)), rng.choice((0.0, 3.0)), rng.choice((1, 2))
     scenario = DataScenario(
         nodes=replicas, replicas=replicas, slots=1, faults=faults, jitter=jitter, pace=pace, think=0.15, keys=keys
     )
     # In some runs most keys expire before they are written again.
-    return replace(scenario, ttl=0.9, reads=0.9, think=0.3) if chance.random() < 0.3 else scenario
+    return replace(scenario, ttl=0.9, reads=0.9, think=0.3) if rng.random() < 0.3 else scenario
 
 
 def leases(seed: int) -> DataScenario:
-    """Primaries sleep, are cut off from the others or hear a leader that was replaced, and are passed over meanwhile."""
-    chance = random.Random(seed)
-    faults = data_only(every=3.0, usurp=6.0, shun=0.3, isolate=0.3, sleep=0.5, lag=0.3, stray=chance.choice((0.0, 0.1)))
-    jitter = chance.choice((0.01, 0.15))
+    """Primaries are replaced while they are paused, isolated or following a deposed leader."""
+    rng = random.Random(seed)
+    faults = data_only(every=3.0, usurp=6.0, shun=0.3, isolate=0.3, sleep=0.5, lag=0.3, stray=rng.choice((0.0, 0.1)))
+    jitter = rng.choice((0.01, 0.15))
     return DataScenario(nodes=3, replicas=3, slots=1, faults=faults, jitter=jitter, think=0.12, ttl=0.0, reads=0.9, clients=5)
 
 
 def plans(seed: int) -> DataScenario:
-    """Lists change all the time, while nodes die and are cut off."""
-    chance = random.Random(seed)
+    """Replica lists change constantly while nodes crash and are partitioned."""
+    rng = random.Random(seed)
     faults = data_only(
-        every=chance.choice((0.7, 3.0)),
+        every=rng.choice((0.7, 3.0)),
         plan=0.5,
         handover=4.0,
-        renew=chance.choice((0.0, 4.0)),
+        renew=rng.choice((0.0, 4.0)),
         isolate=0.5,
         crash=0.5,
         split=0.5,
-        durable=chance.choice((0.5, 1.0)),
-        loss=chance.choice((0.0, 0.1, 0.3)),
+        durable=rng.choice((0.5, 1.0)),
+        loss=rng.choice((0.0, 0.1, 0.3)),
     )
-    replicas, jitter, pace = chance.choice((1, 2, 3)), chance.choice((0.01, 0.1)), chance.choice((0.0, 1.0, 4.0))
+    replicas, jitter, pace = rng.choice((1, 2, 3)), rng.choice((0.01, 0.1)), rng.choice((0.0, 1.0, 4.0))
     return DataScenario(nodes=5, replicas=replicas, slots=2, faults=faults, jitter=jitter, pace=pace, think=0.15, keys=2, reads=0.3)
 
 
 def forgetting(seed: int) -> DataScenario:
-    """Nodes are killed and have forgotten all, or some, of what they held."""
-    chance = random.Random(seed)
+    """Nodes crash and lose some or all of their data."""
+    rng = random.Random(seed)
     faults = data_only(
         every=0.8,
         crash=4.0,
         isolate=1.5,
         shun=1.0,
-        durable=chance.choice((0.0, 0.4)),
-        kind=chance.choice((0.0, 0.8, 1.0)),
+        durable=rng.choice((0.0, 0.4)),
+        kind=rng.choice((0.0, 0.8, 1.0)),
         stray=0.05,
     )
-    jitter, pace = chance.choice((0.01, 0.1)), chance.choice((0.0, 2.0))
+    jitter, pace = rng.choice((0.01, 0.1)), rng.choice((0.0, 2.0))
     return DataScenario(nodes=3, replicas=3, slots=2, faults=faults, jitter=jitter, pace=pace)
 
 
 def outages(seed: int) -> DataScenario:
-    """All nodes, or several, are without power at once; each finds again what its disk had."""
-    chance = random.Random(seed)
+    """Several or all nodes lose power at once and recover from their disks."""
+    rng = random.Random(seed)
     faults = data_only(every=2.5, blackout=1.0, crash=1.0, isolate=1.0, durable=1.0, cuts=0.08)
-    jitter, pace, disk = chance.choice((0.01, 0.1)), chance.choice((0.0, 2.0)), chance.choice((0.01, 0.05, 0.3))
+    jitter, pace, disk = rng.choice((0.01, 0.1)), rng.choice((0.0, 2.0)), rng.choice((0.01, 0.05, 0.3))
     return DataScenario(nodes=3, replicas=3, slots=1, faults=faults, jitter=jitter, pace=pace, disk=disk, think=0.1, keys=2)
 
 
 def emptying(seed: int) -> DataScenario:
-    """The store is emptied again and again, while nodes are away or do not hear of it."""
-    chance = random.Random(seed)
+    """The store is flushed repeatedly while nodes are down or lagging."""
+    rng = random.Random(seed)
     faults = data_only(every=1.5, empty=3.0, crash=1.5, isolate=1.0, usurp=1.0, lag=0.5, durable=1.0, stray=0.05)
-    jitter, disk = chance.choice((0.01, 0.1)), chance.choice((0.0, 0.05))
+    jitter, disk = rng.choice((0.01, 0.1)), rng.choice((0.0, 0.05))
     return DataScenario(nodes=3, replicas=3, slots=1, faults=faults, jitter=jitter, disk=disk, think=0.1, keys=2, reads=0.6)
 
 
 def data_only(**given: Any) -> DataFaults:
-    """Return faults of the given kinds alone; what is no kind is a field of `DataFaults` too."""
+    """Return a `DataFaults` with only the given kinds enabled. Its other fields may be passed too."""
     return DataFaults(**dict.fromkeys(DATA_FAULT_KINDS, 0.0) | given)
 
 
 def simulate_data(
     seed: int, seconds: float = DATAPLANE_SECONDS, scenario: DataScenario | None = None, *, traced: bool = False
 ) -> Outcome:
-    """Run one simulation; its last seconds are calm, and all must be well then.
+    """Run one simulation, ending with a fault-free period in which the cluster must recover.
 
     ``seconds`` of virtual time pass before all faults are repaired. By default the seed determines the scenario. ``traced`` records
-    every event from the beginning. Raises SimulationError if a promise is broken.
+    every event from the beginning. Raises SimulationError if an invariant is violated.
     """
     scenario = scenario or data_scenario_of(seed)
-    chance = random.Random(~seed)
+    rng = random.Random(~seed)
     ids = tuple(range(1, scenario.nodes + 1))
-    lists = {slot: tuple(chance.sample(ids, scenario.replicas)) for slot in list(KEYS)[: scenario.slots]}
+    lists = {slot: tuple(rng.sample(ids, scenario.replicas)) for slot in list(KEYS)[: scenario.slots]}
     world = World(seed, ids, lists)
     world.network.jitter, world.pace, world.disk = scenario.jitter, scenario.pace, scenario.disk
     load = DataLoad(world, scenario)
@@ -182,7 +182,7 @@ def simulate_data(
 
 
 def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) -> None:
-    """Let things happen, put all right, and look at what came of it. Raises InvariantError where a promise broke."""
+    """Run the workload with faults, repair them, and check the result. Raises InvariantError on a violation."""
     world.start()
     load.start()
     nemesis.start()
@@ -193,8 +193,8 @@ def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) ->
         world.clock.advance(_STEP_SECONDS)
         if _is_well(world):
             break
-    well = _is_well(world)
-    if well:
+    healthy = _is_well(world)
+    if healthy:
         load.look()
         world.clock.advance(4.0)
     if world.fault is not None:
@@ -202,12 +202,12 @@ def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) ->
     violation = find_violation(load.history.operations())
     if violation is not None:
         raise InvariantError(str(violation))
-    if _should_be_well(world) and (not well or load.open):
+    if _should_be_well(world) and (not healthy or load.open):
         raise InvariantError(f"{_CALM_SECONDS:g} s after everything was put right not all is well: {_described(world)}")
 
 
 def _is_well(world: World) -> bool:
-    """Whether nothing is about to change, every slot is served, and its replicas hold the same."""
+    """Return whether the cluster is stable, every slot is served, and its replicas are equal."""
     state = world.control.state
     if state.plan or not all(member.may_be_primary for member in state.members.values()):
         return False
@@ -217,7 +217,7 @@ def _is_well(world: World) -> bool:
         primary = world.nodes.get(acting.primary)
         if primary is None or not primary.serves(slot) or not primary.quorum.holds_lease():
             return False
-        # Its replicas may have a change whose answer was lost with a link that is not back yet.
+        # The replicas may have a write whose acknowledgement was lost with a link that is still down.
         if primary.quorum.figures()["quorum_pending"]:
             return False
         if len({world.nodes[node].digest(slot) for node in acting.nodes}) > 1:
@@ -228,7 +228,7 @@ def _is_well(world: World) -> bool:
 
 
 def _should_be_well(world: World) -> bool:
-    """Whether every slot has a majority that can prove what it holds."""
+    """Return whether every slot has a majority of replicas with a synced epoch."""
     for slot, acting in world.control.state.acting.items():
         proven = [node for node in acting.active if world.nodes[node].levels.level(slot)]
         if len(proven) <= len(acting.active) // 2:

@@ -1,4 +1,4 @@
-"""A small state machine for simulations: cells with a value and a version, and who may propose."""
+"""A small state machine for Raft simulations: versioned registers ("cells") and the set of allowed proposers."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ _ANSWER: Final = struct.Struct(">?QQ")
 
 
 class CellOperation(IntEnum):
-    """What a command does to its cell."""
+    """An operation on a cell."""
 
     SET = 1
     """Write the value."""
     CAS = 2
-    """Write the value where the cell holds the expected one."""
+    """Write the value if the cell has the expected one."""
     GET = 3
-    """Write nothing."""
+    """Read through the log."""
 
 
 class CellAnswer(msgspec.Struct, frozen=True):
-    """What a command, or a read, found."""
+    """The result of a command or a read."""
 
-    done: bool  # whether the command did what it should
-    value: int  # what the cell holds after it
-    version: int  # the index of the entry that wrote that; 0 for none
+    done: bool  # False for a failed CAS
+    value: int  # the cell's value afterwards
+    version: int  # index of the entry that wrote the value; 0 for none
 
 
 def cell_command(operation: CellOperation, key: int, value: int = 0, expected: int = 0) -> bytes:
@@ -40,12 +40,12 @@ def cell_command(operation: CellOperation, key: int, value: int = 0, expected: i
 
 
 def cell_answer(data: bytes) -> CellAnswer:
-    """Return what an answer of `Cells` says."""
+    """Decode a result of `Cells.apply`."""
     return CellAnswer(*_ANSWER.unpack(data))
 
 
 class _State(msgspec.Struct, array_like=True):
-    # In the order in which they were first written, which is that of the log.
+    # In order of first write, which the log determines, so that the encoding is equal on all nodes.
     cells: dict[int, tuple[int, int]]
     members: tuple[int, ...]
     gone: tuple[int, ...]
@@ -59,12 +59,12 @@ class Cells:
         self._state = _State({}, tuple(sorted(members)), (), ())
 
     def get(self, key: int) -> CellAnswer:
-        """Return what a cell holds."""
+        """Return a cell's value and version."""
         value, version = self._state.cells.get(key, (0, 0))
         return CellAnswer(True, value, version)
 
     def prepare(self, data: bytes) -> bytes:
-        """Return the data: there is nothing for the leader to decide."""
+        """Return the data unchanged."""
         return data
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
@@ -77,7 +77,7 @@ class Cells:
         return _ANSWER.pack(done, held, version)
 
     def membership_changed(self, index: int, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Refuse those who left."""
+        """Track the members, so that removed ones are rejected."""
         state = self._state
         members = {*voters, *learners}
         gone = {*state.gone, *state.members} - members
@@ -86,11 +86,11 @@ class Cells:
         state.members = tuple(sorted(members))
 
     def knows(self, client_id: int) -> bool:
-        """Whether a client has not left."""
+        """Return whether a client has not been removed."""
         return client_id not in self._state.gone
 
     def take_forgotten(self) -> tuple[int, ...]:
-        """Return who left since this was asked before."""
+        """Return the members removed since the last call."""
         forgotten, self._state.forgotten = self._state.forgotten, ()
         return forgotten
 
@@ -100,12 +100,12 @@ class Cells:
         return [encoded[at : at + 64] for at in range(0, len(encoded), 64)]
 
     def load(self, stream: Iterable[bytes]) -> _State:
-        """Return what a snapshot's pieces say. Raises MalformedMessageError where they are damaged."""
+        """Decode a snapshot. Raises MalformedMessageError if it is corrupt."""
         try:
             return msgspec.msgpack.decode(b"".join(stream), type=_State)
         except msgspec.MsgspecError as error:
             raise MalformedMessageError(f"the cells of a snapshot are damaged: {error}") from None
 
     def adopt(self, loaded: Any) -> None:
-        """Become what was loaded."""
+        """Replace the state with a loaded one."""
         self._state = loaded

@@ -1,4 +1,4 @@
-"""A simulated group: nodes, network, time and luck from one seed (docs/internals/testing.md)."""
+"""A simulated Raft group: nodes, network, time and randomness from one seed (docs/internals/testing.md)."""
 
 from __future__ import annotations
 
@@ -25,28 +25,28 @@ if TYPE_CHECKING:
 
 
 class SimulatedGroup:
-    """Nodes that found a group together; nothing happens before `start`."""
+    """A group bootstrapped from its voters. Nothing runs before `start`."""
 
     def __init__(
         self, seed: int, voters: Iterable[int], settings: NodeSettings, machine: Callable[[], StateMachine] | None = None
     ) -> None:
         self.clock = HeapClock()
-        self.random = random.Random(seed)  # for whoever needs luck that belongs to the seed
+        self.random = random.Random(seed)  # the seeded RNG, for all users of the group
         self.founders = Configuration(tuple(sorted(voters)))
-        self.invariants = Invariants(self.founders)  # look at every node after every event
-        self.network = SimulatedNetwork(self.clock, random.Random(self.random.getrandbits(64)), self._deliver)  # between the nodes
+        self.invariants = Invariants(self.founders)  # checked on each node after every event
+        self.network = SimulatedNetwork(self.clock, random.Random(self.random.getrandbits(64)), self._deliver)
         self.nodes: dict[int, SimulatedNode] = {}
-        self.deaths: list[Callable[[SimulatedNode, str], None]] = []  # called with a node that has died, and why
-        self.trace: Callable[[str], None] | None = None  # called with a sentence for each event; None for nobody
+        self.deaths: list[Callable[[SimulatedNode, str], None]] = []  # called with each node that dies, and the reason
+        self.trace: Callable[[str], None] | None = None  # called with a description of each event, if set
         self._settings = settings
-        self._machine = machine or (lambda: Cells(self.founders.voters))  # makes a state machine, empty; cells by default
+        self._machine = machine or (lambda: Cells(self.founders.voters))  # creates an empty state machine
         self._numbers = 0
         self._asked: dict[int, dict[int, Deferred[Any]]] = {}
         for node in self.founders.voters:
             self.add(node).found(self.founders)
 
     def add(self, node_id: int) -> SimulatedNode:
-        """Make another node, with an empty disk; `change_members` of the leader's driver lets it take part."""
+        """Create a node with an empty disk. Call `change_members` on the leader's driver to add it to the group."""
         node = SimulatedNode(
             node_id,
             self._settings,
@@ -62,19 +62,19 @@ class SimulatedGroup:
         return node
 
     def start(self) -> None:
-        """Start all nodes that do not run."""
+        """Start all nodes that are down."""
         for node in self.nodes.values():
             if not node.alive:
                 node.start()
 
     def run(self, seconds: float) -> None:
-        """Let time pass. Raises InvariantError where a promise is broken."""
+        """Advance time. Raises InvariantError on a violation."""
         self.clock.advance(seconds)
 
     def run_until(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Let time pass until a condition holds, at most so many seconds; return whether it does.
+        """Advance time until a condition holds, for at most ``seconds``. Return whether it holds.
 
-        Raises InvariantError where a promise is broken.
+        Raises InvariantError on a violation.
         """
         end = self.clock.seconds() + seconds
         while not condition():
@@ -84,23 +84,23 @@ class SimulatedGroup:
 
     @property
     def leader(self) -> SimulatedNode | None:
-        """The running node that leads the highest term, if one does."""
+        """The running leader with the highest term, if any."""
         leaders = [node for node in self.nodes.values() if node.running and node.leads]
         return max(leaders, key=lambda node: node.raft.term, default=None)
 
-    # What clients ask
+    # Client requests
 
     def propose(self, node_id: int, data: bytes) -> Deferred[bytes]:
-        """Propose data at a node.
+        """Propose data on a node.
 
-        Fires with the state machine's answer, or fails as `Consensus.propose` does; with an OutcomeUnknownError where the node dies
+        Fires with the state machine's result, or fails as `Consensus.propose` does. Fails with OutcomeUnknownError if the node dies
         meanwhile.
         """
         self._numbers += 1
         return self._ask(node_id, self._propose, data, self._numbers)
 
     def read(self, node_id: int) -> Deferred[None]:
-        """Wait until a node's state machine may be read; fails as `Consensus.read`, with a NotLeaderError where the node dies."""
+        """Wait until a node's state machine may be read. Fails as `Consensus.read` does, or if the node is or goes down."""
         return self._ask(node_id, self._read, b"", 0)
 
     def _ask(
@@ -124,14 +124,14 @@ class SimulatedGroup:
         try:
             node.points.reach("answer")
         except SimulatedCrash as crash:
-            # A Deferred would swallow it.
+            # Handle the crash here, because the Deferred would swallow it.
             node.die(f"at the point {crash.point!r}")
         if number and isinstance(result, Failure) and isinstance(result.value, BusyError | NotLeaderError):
             self.invariants.refused(number)
         if self._asked[node.id].pop(id(answer), None) is not None:
             answer.callback(result)
 
-    # What nodes tell
+    # Node events
 
     def _deliver(self, sender: int, receiver: int, outbound: Outbound) -> None:
         node = self.nodes.get(receiver)
@@ -142,13 +142,13 @@ class SimulatedGroup:
 
     def _died(self, node: SimulatedNode, reason: str) -> None:
         self.note(f"node {node.id} dies: {reason}")
-        asked, self._asked[node.id] = self._asked[node.id], {}
-        for answer in asked.values():
+        pending, self._asked[node.id] = self._asked[node.id], {}
+        for answer in pending.values():
             answer.errback(OutcomeUnknownError("the node died"))
-        for told in self.deaths:
-            told(node, reason)
+        for callback in self.deaths:
+            callback(node, reason)
 
     def note(self, text: str) -> None:
-        """Put a sentence into the trace."""
+        """Trace an event."""
         if self.trace is not None:
             self.trace(text)

@@ -1,7 +1,7 @@
-"""What must hold in a group at any time (Raft paper, figure 3), looked at after every event of the simulation.
+"""Raft's safety invariants (Raft paper, figure 3), checked after every event of the simulation.
 
-Nothing here trusts a node: what is durable is what was handed to its storage when its disk had nothing unsynced left, and a restart
-must find it. Each look costs little where nothing changed, and else what changed.
+The checks do not trust the nodes: state counts as durable once it was given to the storage and the disk had no unsynced data, and a
+restart must then find it. The cost of a check is proportional to what changed.
 """
 
 from __future__ import annotations
@@ -20,62 +20,62 @@ _PROMISES: Final = frozenset({VoteResponse, VoteRequest, AppendResponse, Snapsho
 
 
 class InvariantError(AssertionError):
-    """A promise of Raft, or of what is built on it, does not hold."""
+    """An invariant of Raft, or of a component built on it, is violated."""
 
 
 class Watched(Protocol):
-    """A node that lives."""
+    """A running node, as the checks see it."""
 
     id: int
 
     @property
     def raft(self) -> Raft:
-        """Its core."""
+        """Its Raft core."""
 
     @property
     def applied(self) -> int:
-        """What it says that it has applied."""
+        """The applied index that it reports."""
 
     @property
     def digest(self) -> int:
-        """What it has applied (`hypercache.testing.raft.spies`)."""
+        """A digest of all applied entries (`hypercache.testing.raft.spies`)."""
 
     @property
     def synced(self) -> bool:
-        """Whether its disk has everything durably."""
+        """Whether its disk has no unsynced data."""
 
 
 class _View:
-    """What is known of one node, over all of its lives."""
+    """The observed state of one node, across its restarts."""
 
     def __init__(self) -> None:
-        self.identity = 0  # another one each time the disk is emptied
-        # `handed`, `durable`: what its storage was given, and what is on its disk for sure; None before the first life.
+        self.identity = 0  # incremented each time the disk is wiped
+        # `handed`: the state given to its storage. `durable`: the state known to be on disk. None before the first start.
         self.handed: Shadow | None = None
-        self.before: Shadow | None = None  # what `handed` was before the last write
-        self.refused = 0  # the index of a snapshot that a full disk may have taken or not; 0 for none
+        self.before: Shadow | None = None  # `handed` before the last write
+        self.refused = 0  # index of a snapshot that a full disk may or may not have stored; 0 for none
         self.durable: Shadow | None = None
         self.begin(None)
 
     def begin(self, node: Watched | None) -> None:
-        self.node = node  # as it lives; None while it does not
-        # `term`, `role`, `commit`, `applied`, `snapshot`: of this life, as last seen.
+        self.node = node  # None while it is down
+        # `term`, `role`, `commit`, `applied`, `snapshot`: as last observed in this run.
         self.term = self.commit = self.applied = 0
         self.role: object = None
         self.snapshot: SnapshotMeta | None = None
-        self.numbers: dict[int, int] = {}  # what was applied since the last look, by index
-        self.adopted = True  # whether a snapshot took the place of applying
-        self.unsynced: list[Ready] = []  # what was written and is not durable for sure
-        # The index of each whole snapshot that it was offered, by sender and exchange.
+        self.numbers: dict[int, int] = {}  # proposals applied since the last check, by index
+        self.adopted = True  # whether a snapshot was loaded since the last check
+        self.unsynced: list[Ready] = []  # written but not known to be durable
+        # The index of each snapshot that it was sent, by sender and exchange.
         self.installs: dict[tuple[int, int], int] = {}
 
 
 class Invariants:
-    """The promises of one group."""
+    """Checks the invariants of one group."""
 
     def __init__(self, configuration: Configuration) -> None:
-        self.violation: InvariantError | None = None  # the first one that was found; None where all holds
-        self.committed = [0]  # the terms of all entries that any node took for committed, by index
+        self.violation: InvariantError | None = None  # the first violation found, if any
+        self.committed = [0]  # the term of each entry that any node has committed, by index
         self._committed_in = [0]
         self._configurations: list[tuple[int, Configuration]] = [(0, configuration)]
         self._views: dict[int, _View] = {}
@@ -88,21 +88,21 @@ class Invariants:
         self._refused: set[int] = set()
 
     def broken(self, text: str) -> NoReturn:
-        """Note a violation, and raise it."""
+        """Record a violation and raise it."""
         violation = InvariantError(text)
         if self.violation is None:
             self.violation = violation
         raise violation
 
     def gone(self) -> set[int]:
-        """Return the nodes that were members by what is committed, and are no more."""
+        """Return the nodes that committed configurations have removed."""
         known = {node for _, configuration in self._configurations for node in configuration.members()}
         return known.difference(self._configurations[-1][1].members())
 
-    # Life and death
+    # Starts and crashes
 
     def started(self, node: Watched, state: HardState | None, snapshot: SnapshotMeta, entries: Sequence[LogEntry]) -> None:
-        """Compare what a node found on its disk with what must be there, and watch its new life."""
+        """Check a node's recovered state against what must be durable, and start observing its new run."""
         view = self._views.setdefault(node.id, _View())
         found = Shadow(state, snapshot, entries)
         if view.durable is not None and view.handed is not None:
@@ -112,11 +112,11 @@ class Invariants:
         view.begin(node)
 
     def ended(self, node: int) -> None:
-        """A node died."""
+        """Record that a node died."""
         self._views.setdefault(node, _View()).begin(None)
 
     def emptied(self, node: int) -> None:
-        """A node lost its disk on purpose, and begins as somebody new."""
+        """Record that a node's disk was deliberately wiped, so that it starts as a new node."""
         view = self._views.setdefault(node, _View())
         view.identity += 1
         view.durable = view.handed = None
@@ -135,7 +135,7 @@ class Invariants:
         replaced = handed.base > durable.base
         if (replaced and found.base >= handed.base) or (view.refused and found.base >= view.refused):
             return
-        # What was replaced by something that is not durable yet may be there or not.
+        # Entries that an unsynced write replaced may or may not have survived.
         conflict = durable.first_conflict(handed)
         if replaced or conflict > min(durable.last, handed.last):
             conflict = durable.last + 1
@@ -144,10 +144,10 @@ class Invariants:
             if term not in (durable.term_of(index), COVERED):
                 self.broken(f"node {node} lost entry {index}: it had term {durable.term_of(index)} durably, and found {term}")
 
-    # What the storage is told
+    # Storage events
 
     def writing(self, node: int, readies: Sequence[Ready]) -> None:
-        """See what is handed to a storage: two logs that hold an entry are the same up to it (log matching)."""
+        """Check a write for log matching: two logs with the same entry are identical up to it."""
         view = self._views[node]
         handed = view.handed
         assert handed is not None
@@ -169,13 +169,13 @@ class Invariants:
                 index += 1
 
     def unwritten(self, node: int, readies: Sequence[Ready]) -> None:
-        """Forget what a storage could not write: only a snapshot that was whole may be there."""
+        """Undo a failed write. Only a complete snapshot may have been stored."""
         view = self._views[node]
         view.handed = view.before
         view.refused = max((ready.snapshot.index for ready in readies if ready.snapshot is not None), default=view.refused)
 
     def written(self, node: int, readies: Sequence[Ready]) -> None:
-        """Count what a storage has written as durable, if its disk agrees."""
+        """Count written readies as durable if the disk has no unsynced data."""
         view = self._views[node]
         assert view.durable is not None
         assert view.node is not None
@@ -186,16 +186,16 @@ class Invariants:
                 view.durable.take(ready)
             view.unsynced.clear()
 
-    # What is said
+    # Messages
 
     def offered(self, node: int, sender: int, outbound: Outbound) -> None:
-        """A message is about to reach a node."""
+        """Record a message that is about to reach a node."""
         message = outbound.message
         if type(message) is InstallSnapshot:
             self._views[node].installs[sender, outbound.exchange] = message.last_included_index
 
     def sent(self, node: int, outbound: Outbound) -> None:
-        """No vote and no success leaves before the disk has what it promises; one vote a term."""
+        """Check that votes and successful responses are sent only once durable, and that there is one vote per term."""
         message = outbound.message
         if type(message) not in _PROMISES:
             return
@@ -224,15 +224,15 @@ class Invariants:
         if self._votes.setdefault((node, view.identity, term), candidate) != candidate:
             self.broken(f"node {node} votes for {candidate} in term {term} after it voted for another")
 
-    # What the state machine is told
+    # State machine events
 
     def prepared(self, node: int, number: int, already: bool) -> None:
-        """The leader prepares a proposal once, before it enters its log."""
+        """Check that the leader prepares a proposal only once."""
         if already:
             self.broken(f"node {node} prepares proposal {number}, which is prepared")
 
     def applied(self, node: int, index: int, number: int, prepared: bool) -> None:
-        """Each proposal is applied once, at one place."""
+        """Check that each proposal is applied at exactly one index."""
         if not prepared:
             self.broken(f"node {node} applies proposal {number}, which no leader prepared")
         if number in self._refused:
@@ -243,13 +243,13 @@ class Invariants:
         self._views[node].numbers[index] = number
 
     def refused(self, number: int) -> None:
-        """Who proposed was told that it was certainly not done."""
+        """Check that a proposal reported as rejected is never applied."""
         if number in self._applied_at:
             self.broken(f"proposal {number} is refused, and was applied at {self._applied_at[number]}")
         self._refused.add(number)
 
     def adopted(self, node: int) -> None:
-        """A snapshot takes the place of what a node had applied."""
+        """Record that a snapshot replaced a node's state."""
         view = self._views[node]
         view.adopted = True
         view.numbers.clear()
@@ -257,7 +257,7 @@ class Invariants:
     # After every event
 
     def check(self, node: Watched) -> None:
-        """Look at what an event changed on a node."""
+        """Check the changes that an event made on a node."""
         view = self._views[node.id]
         raft = node.raft
         log = raft.log
@@ -278,7 +278,7 @@ class Invariants:
         if index >= len(self.committed) or snapshot.term != self.committed[index]:
             self.broken(f"node {node} has a snapshot of entry {index} of term {snapshot.term}, which was never committed so")
         at, configuration = next(known for known in reversed(self._configurations) if known[0] <= index)
-        # Who was added later was never told of the founding one: it stands in no entry.
+        # A node added later never learns the initial configuration, because no entry contains it.
         unknown = not at and not snapshot.configuration.voters and node not in configuration.voters
         if snapshot.configuration != configuration and not unknown:
             self.broken(f"node {node}'s snapshot of entry {index} says {snapshot.configuration}, not {configuration}")
@@ -309,26 +309,26 @@ class Invariants:
             self._committed_safely(node, raft, new)
 
     def _committed_safely(self, node: int, raft: Raft, index: int) -> None:
-        """What is committed is on the disks of a majority, and nobody who lacks it can be elected."""
+        """Check that a committed entry is durable on a majority, and that no node without it can be elected."""
         log = raft.log
         term = self.committed[index]
         holding = [each for each, view in self._views.items() if view.durable is not None and view.durable.holds(index, term)]
         latest = log.configuration
-        if not _agree(latest, holding):
-            # The end of a joint configuration is appended in the event that commits its beginning.
+        if not _is_quorum(latest, holding):
+            # The entry that leaves a joint configuration is appended in the same event that commits the joint one.
             before = log.configuration_at(index)
-            if latest.joint or log.configuration_index <= index or not _agree(before, holding):
+            if latest.joint or log.configuration_index <= index or not _is_quorum(before, holding):
                 self.broken(f"node {node} commits entry {index} of term {term}, which only {holding} have durably of {latest}")
         for candidate, view in self._views.items():
             if candidate in holding or view.durable is None or not latest.votes(candidate):
                 continue
-            place = view.durable.last_term, view.durable.last
+            position = view.durable.last_term, view.durable.last
             voting = [
                 each
                 for each, other in self._views.items()
-                if other.durable is None or (other.durable.last_term, other.durable.last) <= place
+                if other.durable is None or (other.durable.last_term, other.durable.last) <= position
             ]
-            if _agree(latest, voting):
+            if _is_quorum(latest, voting):
                 self.broken(f"node {node} commits entry {index} of term {term}; {candidate}, which lacks it, can still be elected")
         for each, view in self._views.items():
             other = view.node
@@ -346,7 +346,7 @@ class Invariants:
         view.term, view.role = raft.term, raft.role
 
     def _complete(self, node: int, raft: Raft) -> None:
-        """A leader has all that was committed in earlier terms (leader completeness)."""
+        """Check leader completeness: a leader has all entries committed in earlier terms."""
         index = len(self.committed) - 1
         while self._committed_in[index] >= raft.term:
             index -= 1
@@ -380,8 +380,8 @@ class Invariants:
             self.broken(f"state machine safety: node {node.id}'s state as of {applied} is not that of others")
 
 
-def _agree(configuration: Configuration, nodes: Collection[int]) -> bool:
-    """Whether nodes are a majority, of both sides where a configuration is joint."""
+def _is_quorum(configuration: Configuration, nodes: Collection[int]) -> bool:
+    """Return whether the nodes are a majority, of both voter sets if the configuration is joint."""
     return all(
         sum(node in nodes for node in side) >= majority(len(side))
         for side in (configuration.voters, configuration.outgoing)

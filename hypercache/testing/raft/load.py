@@ -1,8 +1,8 @@
-"""Clients that write and read cells, and see whether what they are answered is linearizable.
+"""Clients that write and read cells, and check the results for linearizability.
 
-The log orders all writes, and the state machine is held to it elsewhere. So an answer is right if what it shows is at least as new
-as all that anybody was answered before it was asked for: versions only grow. That costs nothing and misses nothing; the checker
-of `hypercache.testing.checker.linearizability`, which trusts no versions, takes `CellLoad.operations`.
+The log orders all writes, and the invariants check the state machine against it. So a result is correct if its version is at least
+as new as every version returned before the operation started. This check is cheap and complete. `CellLoad.operations` also feeds
+`hypercache.testing.checker.linearizability`, which does not rely on versions.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
 class CellEvent(msgspec.Struct):
     """One operation of a client."""
 
-    client: int  # whose
-    node: int  # which node was asked
-    operation: CellOperation | None  # what; None for a read without an entry in the log
+    client: int
+    node: int  # the node that received it
+    operation: CellOperation | None  # None for a read that bypasses the log
     # `key`, `value`, `expected`: its arguments.
     key: int
     value: int
     expected: int
-    asked: float  # when, seconds
-    floor: int  # the newest version that anybody was shown before
-    start: int  # the place of the asking among all events of the load
-    ended: float = inf  # when it was answered; infinity where it was not
-    end: int = NEVER  # the place of the answer
-    answer: CellAnswer | None = None  # what it was answered; None where nothing is known
-    done: bool = True  # False where it certainly did not happen
+    asked: float  # start time in seconds
+    floor: int  # the newest version returned to any client before the start
+    start: int  # position of the invocation among all events
+    ended: float = inf  # response time; infinity for none
+    end: int = NEVER  # position of the response
+    answer: CellAnswer | None = None  # None if the outcome is unknown
+    done: bool = True  # False if it certainly had no effect
 
 
 class CellLoad:
@@ -60,12 +60,12 @@ class CellLoad:
         self._written: dict[int, tuple[int, int]] = {}
 
     def start(self) -> None:
-        """Let them begin."""
+        """Start the clients."""
         for client in range(self._clients):
             self._later(client)
 
     def stop(self) -> None:
-        """Let them ask nothing more."""
+        """Stop sending operations."""
         self._stopped = True
 
     def _later(self, client: int) -> None:
@@ -82,18 +82,18 @@ class CellLoad:
             return
         key = random.randrange(self._keys)
         node = nodes[random.randrange(len(nodes))]
-        chance = random.random()
+        roll = random.random()
         operation = None
-        if chance < 0.45:
+        if roll < 0.45:
             operation = CellOperation.SET
-        elif chance < 0.55:
+        elif roll < 0.55:
             operation = CellOperation.CAS
-        elif chance < 0.6:
+        elif roll < 0.6:
             operation = CellOperation.GET
         self.ask(client, node, operation, key).addBoth(lambda _: self._later(client))
 
     def ask(self, client: int, node: int, operation: CellOperation | None, key: int) -> Deferred[Any]:
-        """Let a client do one operation; fires when it has ended, whatever came of it."""
+        """Run one operation for a client. Fires when it ends, whatever the outcome."""
         group = self._group
         self._values += 1
         expected, floor, now = self._shown[key], self._floors[key], group.clock.seconds()
@@ -105,7 +105,7 @@ class CellLoad:
         return group.propose(node, command).addCallbacks(self._told, self._failed, (event,), {}, (event,))
 
     def operations(self) -> list[Operation]:
-        """Return the history for the checker; a cell that was never written holds nothing."""
+        """Return the history for the checker. An unwritten cell reads as None."""
         return [_operation(event) for event in self.history]
 
     def _place(self) -> int:

@@ -1,4 +1,4 @@
-"""What goes wrong in a simulation, and when: drawn from the seed, each fault with its end."""
+"""Seeded faults for the Raft simulator. Every fault is eventually repaired."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ FAULT_KINDS: Final = ("crash", "strike", "cut", "isolate", "pause", "jump", "slo
 
 
 class Faults(msgspec.Struct, frozen=True, kw_only=True):
-    """What may go wrong, and how often: weights; 0 for never."""
+    """Relative frequency of each fault; 0 for never."""
 
-    every: float = 2.0  # seconds between two faults, on the average
-    burst: float = 0.2  # how likely the next one comes at once instead, within the time that a message or a sync takes
-    crash: float = 2.0  # a node dies and loses what it had not synced
-    strike: float = 2.0  # a node dies at one of the next points that it passes
-    cut: float = 2.0  # some nodes are cut off from the others, for both or for one direction
-    isolate: float = 2.0  # one node is cut off; the leader more often than another
+    every: float = 2.0  # mean seconds between faults
+    burst: float = 0.2  # probability that the next fault follows within the time of a message or a sync
+    crash: float = 2.0  # a node dies and loses its unsynced data
+    strike: float = 2.0  # a node dies at one of its next crash points
+    cut: float = 2.0  # the group is partitioned, in one or both directions
+    isolate: float = 2.0  # one node is isolated, preferably the leader
     pause: float = 1.0
-    jump: float = 0.5  # a clock jumps ahead or back, or runs at another rate (`jumps`)
+    jump: float = 0.5  # a clock jumps or changes its rate (`jumps`)
     slow: float = 1.0  # a disk is slow
     full: float = 0.5  # a disk is full
-    fail: float = 0.3  # a disk fails at the next sync: its node dies and starts again
-    storm: float = 1.0  # the network loses and doubles a lot
+    fail: float = 0.3  # the next sync fails, so that the node dies and restarts
+    storm: float = 1.0  # the network drops and duplicates many messages
     members: float = 1.5  # the leader changes the members
-    transfer: float = 1.0  # the leader hands over
-    jumps: bool = True  # whether clocks jump, and run at rates that no lease can stand; else they are off by 5 % at most
-    loss: float = 0.0  # loss and doubling and stray: what the network does all the time
+    transfer: float = 1.0  # the leader transfers leadership
+    jumps: bool = True  # whether clocks jump and drift more than leases tolerate; otherwise they drift by at most 5%
+    loss: float = 0.0  # `loss`, `doubling`, `stray`: the network's baseline fault rates
     doubling: float = 0.0
     stray: float = 0.0
 
 
 class Nemesis:
-    """Breaks things until it is told to stop, and then puts all right."""
+    """Injects faults until stopped, then repairs everything."""
 
     def __init__(self, group: SimulatedGroup, faults: Faults, spare: tuple[int, ...] = ()) -> None:
         self._group = group
@@ -57,12 +57,12 @@ class Nemesis:
         group.deaths.append(self._died)
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         self._calm_network()
         self._strikes.start()
 
     def stop(self) -> None:
-        """Put everything right: whoever is dead starts again, all links are whole, disks are fast and empty enough."""
+        """Stop injecting faults: restart dead nodes, heal the network, and restore the disks."""
         group = self._group
         self._strikes.stop()
         group.note("everything is put right")
@@ -83,7 +83,7 @@ class Nemesis:
     # Choices
 
     def _some_node(self, leader: float = 0.4) -> SimulatedNode | None:
-        """Return a running node: the leader with at least that likelihood."""
+        """Return a random running node. It is the leader with at least probability ``leader``."""
         group = self._group
         if self._random.random() < leader and group.leader is not None:
             return group.leader
@@ -95,7 +95,7 @@ class Nemesis:
         return sum(not node.running for node in nodes) * 2 + 2 < len(nodes) or self._random.random() < 0.15
 
     def _lasts(self, seconds: float, end: Callable[[], None]) -> None:
-        """End a fault after a while."""
+        """Schedule the end of a fault after a random fraction of ``seconds``."""
         self._strikes.after(self._random.uniform(0.1, 1.0) * seconds, end)
 
     # Faults
@@ -193,24 +193,24 @@ class Nemesis:
         network.loss, network.doubling, network.stray = faults.loss, faults.doubling, faults.stray
 
     def _members(self) -> None:
-        """Let the leader change the members: whom it adds, promotes and removes is chance."""
+        """Make the leader propose a random membership change."""
         group, random = self._group, self._random
         leader = group.leader
         if leader is None:
             return
         if self._spare and random.random() < 0.5:
             group.add(self._spare.pop(0)).start()
-        # Who left comes back as somebody new only: nothing is known any more of what it was answered.
+        # A removed node must not rejoin under its old id, because its session is gone.
         gone = group.invariants.gone()
         for each in sorted(gone):
             if random.random() < 0.3:
                 group.nodes[each].die("it was removed")
-        # Who has no log yet learns first: it votes for nobody, and nobody who needs its vote could be elected.
+        # A node without a log must be a learner first: it cannot vote, so a group that needed its vote could not elect a leader.
         ids = [node.id for node in group.nodes.values() if node.alive and node.id not in gone and self._has_learnt(leader, node.id)]
         size = random.choice((1, 2, 3, 3, 3, 4, 5))
         voters = random.sample(ids, min(size, len(ids)))
         if random.random() < 0.5:
-            # Most of those who vote go on.
+            # Keep most of the current voters.
             current = leader.raft.configuration.voters
             voters = sorted({*current, *voters[:1]} - set(random.sample(current, random.randrange(2)))) or voters
         others = [each for each in group.nodes if each not in voters and each not in gone]
@@ -220,7 +220,7 @@ class Nemesis:
             leader.enter(self._change, leader, voters, learners)
 
     def _has_learnt(self, leader: SimulatedNode, node_id: int) -> bool:
-        """Whether a node's disk surely has a configuration: the leader's, of which it is a part."""
+        """Return whether a node is a member of the leader's configuration and certainly has it on disk."""
         progress = leader.raft.progress.get(node_id)
         return node_id == leader.id or (progress is not None and progress.match >= leader.raft.log.configuration_index)
 

@@ -1,4 +1,4 @@
-"""One node of a simulated group: driver, core and storage are real; disk, clock and network are not; it can die at any point."""
+"""A node of a simulated group: real driver, core and storage on a simulated disk, clock and network. It can crash anywhere."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ _EVENTS_MAX_COUNT: Final = 1_000_000
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How the nodes of a group are made."""
+    """The settings of a group's nodes."""
 
-    options: Options  # of the core
-    limits: ConsensusLimits  # of the driver
-    disk_seconds: float = 0.001  # how long a disk takes for a write, at least
-    disk_jitter: float = 0.008  # how much longer it may take, seconds
-    segment_bytes: int = 4096  # when the log begins a new file
+    options: Options  # for the core
+    limits: ConsensusLimits  # for the driver
+    disk_seconds: float = 0.001  # minimum duration of a disk write
+    disk_jitter: float = 0.008  # maximum additional duration, in seconds
+    segment_bytes: int = 4096  # log segment size
 
 
 class SimulatedNode:
-    """A node."""
+    """A simulated Raft node, across its restarts."""
 
     consensus: Consensus
     machine: WatchedMachine
@@ -59,12 +59,12 @@ class SimulatedNode:
         died: Callable[[SimulatedNode, str], None],
     ) -> None:
         self.id = node_id
-        self.settings = settings  # how it is made; what is changed counts from the next start on
-        self.points = CrashPoints()  # what can kill it
+        self.settings = settings  # changes take effect at the next start
+        self.points = CrashPoints()  # its crash points
         self.disk = SimulatedDisk(self.points)
-        self.boot = 0  # how often it was started
-        self.alive = False  # whether it runs, or sleeps
-        self.slowness = 1.0  # how many times slower its disk is
+        self.boot = 0  # number of starts
+        self.alive = False  # whether it is up, even if paused
+        self.slowness = 1.0  # multiplier of its disk latency
         self.offset = 0.0
         self.rate = 1.0
         self._make_machine = machine
@@ -72,20 +72,20 @@ class SimulatedNode:
         self._network = network
         self._invariants = invariants
         self._random = random
-        self._died = died  # called when it has died, with the reason
+        self._died = died  # called with the reason when it dies
         self._asleep = False
         self._backlog: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
         self._doom: str | None = None
         self._events = 0
 
-    # Life
+    # Life cycle
 
     def found(self, configuration: Configuration) -> None:
-        """Write the founding configuration to the empty disk."""
+        """Write the initial configuration to the empty disk."""
         self._open()[0].found(configuration)
 
     def start(self) -> None:
-        """Start the process on what its disk holds."""
+        """Start the node from its disk."""
         assert not self.alive
         self.boot += 1
         self.alive = True
@@ -100,7 +100,7 @@ class SimulatedNode:
         except LogDamagedError as error:
             self._invariants.broken(f"node {self.id} finds its disk damaged: {error}")
         except StorageError as error:
-            # It is full, or fails: somebody must see to it before the node can start.
+            # The disk is full or failing, so the node cannot start until that is repaired.
             self._doom = repr(error)
             return
         self.raft = Raft(
@@ -136,7 +136,7 @@ class SimulatedNode:
         return SimulatedJournal(self._clock, self.enter, self.points, self._disk_seconds, self._told_seconds)
 
     def die(self, reason: str) -> None:
-        """End the process now: what is not on the disk is gone."""
+        """Crash the node now. Unsynced data may be lost."""
         if not self.alive:
             return
         self.alive = self._asleep = False
@@ -150,17 +150,17 @@ class SimulatedNode:
         self._died(self, reason)
 
     def empty(self) -> None:
-        """Take a new disk, while it does not live."""
+        """Replace the disk with an empty one. The node must be down."""
         assert not self.alive
         self.disk = SimulatedDisk(self.points)
         self._invariants.emptied(self.id)
 
     def sleep(self) -> None:
-        """Stop doing anything, as a process does that is stopped by a signal; what comes meanwhile waits."""
+        """Pause the node, as with SIGSTOP. Events wait until it wakes."""
         self._asleep = True
 
     def wake(self) -> None:
-        """Go on."""
+        """Resume the node."""
         if not self._asleep:
             return
         self._asleep = False
@@ -169,7 +169,7 @@ class SimulatedNode:
             self.enter(call, *arguments)
 
     def enter(self, call: Callable[..., Any], *arguments: Any) -> None:
-        """Run a call on the node, which may die of it, and check the invariants. Raises InvariantError if one is violated."""
+        """Run a call on the node, which may crash it, and check the invariants. Raises InvariantError on a violation."""
         if not self.alive:
             return
         if self._asleep:
@@ -181,7 +181,7 @@ class SimulatedNode:
             self.die(f"at the point {crash.point!r}")
         except InvariantError:
             raise
-        except Exception as error:  # noqa: BLE001 - a reactor would log it, and the node go on half done
+        except Exception as error:  # noqa: BLE001 - a reactor would log this and leave the node in an inconsistent state
             self._invariants.broken(f"node {self.id} raises {error!r} at {_place_of(error)}")
         invariants = self._invariants
         self._events += 1
@@ -199,7 +199,7 @@ class SimulatedNode:
         if self._invariants.violation is None and not isinstance(error, StorageError):
             self._invariants.broken(f"node {self.id} gives up: {error!r}")
 
-    # What it is given
+    # Environment
 
     def _disk_seconds(self) -> float:
         settings = self.settings
@@ -209,7 +209,7 @@ class SimulatedNode:
         return self._random.random() * 0.001
 
     def send(self, outbound: Outbound) -> None:
-        """Carry a message of the driver (`hypercache.raft_driver.contracts.Transport`)."""
+        """Send a message for the driver (`hypercache.raft_driver.contracts.Transport`)."""
         if not self.alive:
             return
         name = type(outbound.message).__name__
@@ -220,10 +220,10 @@ class SimulatedNode:
         points.reach("sent " + name)
 
     def flush(self) -> None:
-        """All that was sent is on its way."""
+        """Do nothing: messages are not buffered."""
 
     def receive(self, sender: int, outbound: Outbound) -> None:
-        """Take a message from the network."""
+        """Handle a message from the network."""
         if self.alive:
             self.enter(self._step, sender, outbound)
 
@@ -231,35 +231,35 @@ class SimulatedNode:
         self._invariants.offered(self.id, sender, outbound)
         self.consensus.step(sender, outbound.message, outbound.exchange)
 
-    # What is seen of it
+    # Observed state
 
     @property
     def applied(self) -> int:
-        """What it says that it has applied."""
+        """The applied index that it reports."""
         return self.consensus.applying.applied
 
     @property
     def digest(self) -> int:
-        """What it has applied."""
+        """A digest of all applied entries."""
         return self.machine.digest
 
     @property
     def synced(self) -> bool:
-        """Whether its disk has everything durably."""
+        """Whether its disk has no unsynced data."""
         return self.disk.clean
 
     @property
     def running(self) -> bool:
-        """Whether it lives and is awake."""
+        """Whether it is up and not paused."""
         return self.alive and not self._asleep
 
     @property
     def leads(self) -> bool:
-        """Whether it lives and leads."""
+        """Whether it is up and the leader."""
         return self.alive and self.consensus.leads
 
 
 def _place_of(error: BaseException) -> str:
-    """Return where an exception was raised: file and line."""
+    """Return the file and line at which an exception was raised."""
     frame = traceback.extract_tb(error.__traceback__)[-1]
     return f"{frame.filename}:{frame.lineno}"

@@ -1,4 +1,4 @@
-"""What a node's log holds, as seen from outside: told by what is handed to its storage, never by asking the node."""
+"""Independent model of a node's log, built only from what the node gives to its storage."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 COVERED: Final = -1
 """The term of an entry that a snapshot covers."""
 MISSING: Final = -2
-"""The term of an entry that is not there."""
+"""The term of an entry past the end of the log."""
 
 
 class Shadow:
-    """Term and vote, and the terms of the entries behind a snapshot."""
+    """Hard state, and the terms of the entries after a snapshot."""
 
     __slots__ = ("base", "base_term", "state", "terms")
 
@@ -27,10 +27,10 @@ class Shadow:
         # `base`, `base_term`: the snapshot's last entry.
         self.base = snapshot.index
         self.base_term = snapshot.term
-        self.terms = [entry.term for entry in entries]  # of the entries behind it
+        self.terms = [entry.term for entry in entries]  # of the entries after it
 
     def copy(self) -> Shadow:
-        """Return another one that holds the same."""
+        """Return an independent copy."""
         copied = Shadow(self.state, SnapshotMeta(self.base, self.base_term), ())
         copied.terms = self.terms.copy()
         return copied
@@ -47,17 +47,17 @@ class Shadow:
 
     def term_of(self, index: int) -> int:
         """Return an entry's term, `COVERED` or `MISSING`."""
-        at = index - self.base
-        if at > 0:
-            return self.terms[at - 1] if at <= len(self.terms) else MISSING
-        return COVERED if at else self.base_term
+        pos = index - self.base
+        if pos > 0:
+            return self.terms[pos - 1] if pos <= len(self.terms) else MISSING
+        return COVERED if pos else self.base_term
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether an entry is there, or in the snapshot."""
+        """Return whether an entry is in the log or covered by the snapshot."""
         return self.term_of(index) in (term, COVERED)
 
     def take(self, ready: Ready) -> None:
-        """Become what a Ready wants written."""
+        """Apply the writes of a Ready."""
         if ready.hard_state is not None:
             self.state = ready.hard_state
         if ready.snapshot is not None:
@@ -67,7 +67,7 @@ class Shadow:
             self.terms += [entry.term for entry in ready.entries]
 
     def first_conflict(self, other: Shadow) -> int:
-        """Return the first index behind both snapshots at which the two differ, or one ends; the shorter one's end counts."""
+        """Return the first index after both snapshots at which the logs differ or the shorter one has ended."""
         index = max(self.base, other.base) + 1
         last = min(self.last, other.last)
         while index <= last and self.terms[index - self.base - 1] == other.terms[index - other.base - 1]:

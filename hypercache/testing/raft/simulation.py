@@ -1,4 +1,4 @@
-"""One run from one number: which group, which faults, which load; and what is said when a promise breaks."""
+"""One seeded run of the Raft simulator: scenarios, execution and failure reports."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ _SPARE: Final = tuple(range(6, 14))
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run is like."""
+    """The parameters of a run."""
 
     voters: tuple[int, ...]
     settings: NodeSettings
     faults: Faults
     spare: tuple[int, ...] = ()  # ids of nodes that may be added
-    clients: int = 4  # how many ask at a time
-    think_seconds: float = 0.5  # how long each waits between two operations, on the average
-    jitter: float = 0.004  # how much longer than a millisecond a message may take, seconds
+    clients: int = 4  # number of concurrent clients
+    think_seconds: float = 0.5  # mean think time between operations
+    jitter: float = 0.004  # maximum message latency above 1 ms, in seconds
 
 
 ScenarioMaker: TypeAlias = "Callable[[int], Scenario]"
@@ -47,7 +47,7 @@ ScenarioMaker: TypeAlias = "Callable[[int], Scenario]"
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What came of a run."""
+    """The statistics of a run."""
 
     seed: int
     answered: int  # operations that were answered
@@ -58,7 +58,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class SimulationError(AssertionError):
-    """A run broke a promise."""
+    """A run violated an invariant."""
 
     def __init__(self, seed: int, seconds: float, violation: str, events: list[str], option: str = "") -> None:
         lines = [f"seed {seed}: {violation}", "the last events:", *(f"  {event}" for event in events)]
@@ -69,7 +69,7 @@ class SimulationError(AssertionError):
 
 
 class Trace:
-    """The events of a run as sentences: the last of them, and a digest of all."""
+    """Event trace of a run: the most recent events, and a digest of all."""
 
     def __init__(self, clock: Callable[[], float], keep: int = TRACE_EVENTS) -> None:
         self.events: deque[str] = deque(maxlen=keep)
@@ -77,7 +77,7 @@ class Trace:
         self._clock = clock
 
     def __call__(self, text: str) -> None:
-        """Note an event."""
+        """Record an event."""
         line = f"{self._clock():.6f} {text}"
         self.digest = zlib.crc32(line.encode(), self.digest)
         self.events.append(line)
@@ -85,7 +85,7 @@ class Trace:
 
 @contextmanager
 def reported(seed: int, seconds: float, trace: Trace | None, again: Callable[[], object], option: str = "") -> Iterator[None]:
-    """Have a promise that breaks raise a SimulationError with the last events; ``again`` repeats a run, and traces it."""
+    """Turn an InvariantError into a SimulationError with the last events. ``again`` repeats the run with tracing."""
     try:
         yield
     except InvariantError as broken:
@@ -96,88 +96,86 @@ def reported(seed: int, seconds: float, trace: Trace | None, again: Callable[[],
 
 
 def scenario_of(seed: int) -> Scenario:
-    """Return what the run of a number is like: most are mixed, some go for one kind of trouble."""
+    """Return the scenario for a seed: usually mixed, sometimes focused on one kind of fault."""
     return (mixed, mixed, mixed, mixed, mixed, elections, partitions, leases, memberships)[seed % 9](seed)
 
 
 def mixed(seed: int) -> Scenario:
-    """A bit of everything; each run leaves some kinds of faults out, so that others have more room."""
-    chance = random.Random(seed)
-    weights = {kind: 0.0 if chance.random() < 0.35 else getattr(Faults(), kind) for kind in FAULT_KINDS}
-    lease = chance.random() < 0.2
+    """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
+    rng = random.Random(seed)
+    weights = {kind: 0.0 if rng.random() < 0.35 else getattr(Faults(), kind) for kind in FAULT_KINDS}
+    lease = rng.random() < 0.2
     options = Options(
         election_ticks=_ELECTION_TICKS,
-        pre_vote=chance.random() < 0.85,
-        check_quorum=lease or chance.random() < 0.85,
+        pre_vote=rng.random() < 0.85,
+        check_quorum=lease or rng.random() < 0.85,
         lease_ticks=_LEASE_TICKS if lease else 0,
-        append_max_bytes=chance.choice((200, 1000, 100_000)),
-        inflight_max_count=chance.choice((1, 4, 64)),
+        append_max_bytes=rng.choice((200, 1000, 100_000)),
+        inflight_max_count=rng.choice((1, 4, 64)),
         spared_max_bytes=1000 * (seed % 2),
         chunk_bytes=1024,
     )
     faults = Faults(
-        every=chance.choice((1.0, 2.0, 4.0)),
+        every=rng.choice((1.0, 2.0, 4.0)),
         jumps=not lease,
-        loss=chance.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
-        doubling=chance.choice((0.0, 0.1)),
-        stray=chance.choice((0.0, 0.05)),
+        loss=rng.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
+        doubling=rng.choice((0.0, 0.1)),
+        stray=rng.choice((0.0, 0.05)),
         **weights,
     )
     return Scenario(
-        voters=chance.choice(((1, 2, 3), (1, 2, 3), (1, 2, 3), (1, 2, 3, 4, 5))),
-        settings=_settings(options, chance.choice((600, 2000, 100_000)), chance.choice((0, 5, 50)), chance.choice((1024, 8192))),
+        voters=rng.choice(((1, 2, 3), (1, 2, 3), (1, 2, 3), (1, 2, 3, 4, 5))),
+        settings=_settings(options, rng.choice((600, 2000, 100_000)), rng.choice((0, 5, 50)), rng.choice((1024, 8192))),
         faults=faults,
-        spare=_SPARE[: chance.randrange(4)],
+        spare=_SPARE[: rng.randrange(4)],
     )
 
 
 def elections(seed: int) -> Scenario:
-    """Leaders come and go: five nodes, slow disks, messages that come late, and nobody asks before a campaign."""
-    chance = random.Random(seed)
+    """Frequent elections: five nodes, slow disks, delayed messages and no pre-vote."""
+    rng = random.Random(seed)
     options = Options(
         election_ticks=_ELECTION_TICKS,
         pre_vote=False,
         check_quorum=False,
         append_max_bytes=1,
-        inflight_max_count=chance.choice((1, 4)),
+        inflight_max_count=rng.choice((1, 4)),
         chunk_bytes=1024,
     )
     faults = only(
-        every=0.7, crash=2.0, strike=2.0, isolate=2.0, slow=2.0, transfer=1.0, cut=1.0, loss=chance.choice((0.0, 0.2)), stray=0.3
+        every=0.7, crash=2.0, strike=2.0, isolate=2.0, slow=2.0, transfer=1.0, cut=1.0, loss=rng.choice((0.0, 0.2)), stray=0.3
     )
-    return Scenario(voters=(1, 2, 3, 4, 5), settings=_settings(options, 100_000), faults=faults, jitter=chance.choice((0.02, 0.4)))
+    return Scenario(voters=(1, 2, 3, 4, 5), settings=_settings(options, 100_000), faults=faults, jitter=rng.choice((0.02, 0.4)))
 
 
 def partitions(seed: int) -> Scenario:
-    """Leaders are cut off and do not know it, for nothing tells them; everybody is read from."""
-    chance = random.Random(seed)
-    options = Options(election_ticks=_ELECTION_TICKS, pre_vote=chance.random() < 0.5, check_quorum=False, chunk_bytes=1024)
+    """Leaders are isolated without noticing (no check-quorum), while clients read from all nodes."""
+    rng = random.Random(seed)
+    options = Options(election_ticks=_ELECTION_TICKS, pre_vote=rng.random() < 0.5, check_quorum=False, chunk_bytes=1024)
     faults = only(every=2.0, isolate=3.0, cut=1.0, pause=1.0, crash=1.5, transfer=0.5)
     return Scenario(voters=(1, 2, 3), settings=_settings(options, 2000), faults=faults, think_seconds=0.4)
 
 
 def leases(seed: int) -> Scenario:
-    """Reads rest on leases while leaders are cut off, sleep and hand over."""
-    chance = random.Random(seed)
+    """Lease reads while leaders are isolated, paused or transferring leadership."""
+    rng = random.Random(seed)
     options = Options(election_ticks=_ELECTION_TICKS, lease_ticks=_LEASE_TICKS, chunk_bytes=1024)
-    faults = only(
-        every=1.0, isolate=2.0, pause=1.0, jump=0.5, transfer=3.0, jumps=False, loss=chance.choice((0.0, 0.3)), stray=0.05
-    )
+    faults = only(every=1.0, isolate=2.0, pause=1.0, jump=0.5, transfer=3.0, jumps=False, loss=rng.choice((0.0, 0.3)), stray=0.05)
     return Scenario(voters=(1, 2, 3), settings=_settings(options, 2000), faults=faults, think_seconds=0.25)
 
 
 def memberships(seed: int) -> Scenario:
-    """Members change all the time, while leaders are cut off and die."""
-    chance = random.Random(seed)
-    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=1024, append_max_bytes=chance.choice((1, 100_000)))
+    """Constant membership changes while leaders are isolated and crash."""
+    rng = random.Random(seed)
+    options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=1024, append_max_bytes=rng.choice((1, 100_000)))
     faults = only(every=0.8, burst=0.5, members=4.0, isolate=1.5, cut=1.0, crash=1.0, strike=1.0, storm=0.3)
     return Scenario(
-        voters=chance.choice(((1, 2, 3), (1, 2, 3, 4, 5))), settings=_settings(options, 600, keep=0), faults=faults, spare=_SPARE
+        voters=rng.choice(((1, 2, 3), (1, 2, 3, 4, 5))), settings=_settings(options, 600, keep=0), faults=faults, spare=_SPARE
     )
 
 
 def snapshots(seed: int) -> Scenario:
-    """Nodes fall behind a log that is compacted all the time, and messages come twice or long after."""
+    """Nodes lag behind a frequently compacted log, while messages are duplicated and delayed."""
     options = Options(election_ticks=_ELECTION_TICKS, chunk_bytes=100_000, spared_max_bytes=1000 * (seed % 2))
     faults = only(every=0.7, isolate=3.0, crash=1.0, slow=1.0, doubling=0.3, stray=0.3)
     return Scenario(voters=(1, 2, 3), settings=_settings(options, 600, keep=0), faults=faults)
@@ -189,15 +187,15 @@ def _settings(options: Options, snapshot_after: int, keep: int = 5, segment_byte
 
 
 def only(**given: Any) -> Faults:
-    """Return faults of the given kinds alone; what is no kind is a field of `Faults` too."""
+    """Return a `Faults` with only the given kinds enabled. Its other fields may be passed too."""
     return Faults(**dict.fromkeys(FAULT_KINDS, 0.0) | given)
 
 
 def simulate(seed: int, seconds: float = 60.0, scenario: Scenario | None = None, *, traced: bool = False) -> Outcome:
-    """Run one simulation; its last seconds are calm, and all must be well then.
+    """Run one simulation, ending with a fault-free period in which the group must recover.
 
     It lasts ``seconds`` of virtual time. By default the seed determines the scenario. ``traced`` records every event from the
-    beginning. Raises SimulationError if a promise is broken.
+    beginning. Raises SimulationError if an invariant is violated.
     """
     scenario = scenario or scenario_of(seed)
     group = SimulatedGroup(seed, scenario.voters, scenario.settings)
@@ -212,10 +210,10 @@ def simulate(seed: int, seconds: float = 60.0, scenario: Scenario | None = None,
 
 
 def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLoad | None = None) -> CellLoad:
-    """Play a scenario on a group that was not started; return what the clients did.
+    """Run a scenario on a group that has not been started, and return the workload.
 
-    It lasts ``seconds`` of virtual time. The last of them are calm, and all must be well then. Raises InvariantError if a promise
-    is broken.
+    It lasts ``seconds`` of virtual time, ending with a fault-free period in which the group must recover. Raises InvariantError on
+    a violation.
     """
     load = load or CellLoad(group, scenario.clients, think_seconds=scenario.think_seconds)
     nemesis = Nemesis(group, scenario.faults, scenario.spare)
@@ -231,10 +229,10 @@ def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLo
 
 
 def _settle(group: SimulatedGroup, load: CellLoad) -> None:
-    """Check that the group soon has a leader, answers everybody and has applied the same. Raises InvariantError if not."""
+    """Check that the group soon elects a leader, serves requests and converges. Raises InvariantError if not."""
     if not group.run_until(lambda: _is_settled(group.leader), _CALM_SECONDS):
         group.invariants.broken(f"nobody leads {_CALM_SECONDS:g} s after everything was put right")
-    # Who was removed while it was cut off does not know, and without pre-vote disturbs the others for ever.
+    # A node removed while isolated never learns of it, and without pre-vote would disrupt the others for ever.
     leading = group.leader
     assert leading is not None
     for node in list(group.nodes.values()):
@@ -248,7 +246,7 @@ def _settle(group: SimulatedGroup, load: CellLoad) -> None:
         before = load.answered
         load.ask(0, leader.id, CellOperation.SET, 0)
         load.ask(1, leader.id, None, 0)
-        if group.run_until(lambda: load.answered >= before + 2, 2 * _PATIENCE_SECONDS):  # noqa: B023 - it is called here alone
+        if group.run_until(lambda: load.answered >= before + 2, 2 * _PATIENCE_SECONDS):  # noqa: B023 - only called within this iteration
             break
     else:
         group.invariants.broken("a write and a read are not answered though everything was put right")
@@ -261,7 +259,7 @@ def _settle(group: SimulatedGroup, load: CellLoad) -> None:
 
 
 def _is_settled(leader: SimulatedNode | None) -> bool:
-    """Whether a node leads, and no change of members is under way."""
+    """Return whether there is a leader and no membership change is in progress."""
     if leader is None:
         return False
     log = leader.raft.log

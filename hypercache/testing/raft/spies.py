@@ -1,4 +1,4 @@
-"""A node's state machine and storage, with somebody who watches what they are told to do."""
+"""Wrappers that report the calls to a node's state machine and storage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _PREPARED: Final = 1
 
 
 class Watcher(Protocol):
-    """Who is told (`hypercache.testing.raft.invariants`)."""
+    """The receiver of the reports (`hypercache.testing.raft.invariants`)."""
 
     def prepared(self, node: int, number: int, already: bool) -> None:
         """A node prepares a proposal."""
@@ -31,7 +31,7 @@ class Watcher(Protocol):
         """A node applies a proposal."""
 
     def adopted(self, node: int) -> None:
-        """A node takes over a snapshot's state."""
+        """A node loads a snapshot's state."""
 
     def writing(self, node: int, readies: Sequence[Ready]) -> None:
         """A node's storage is about to write."""
@@ -40,32 +40,32 @@ class Watcher(Protocol):
         """A node's storage could not write."""
 
     def written(self, node: int, readies: Sequence[Ready]) -> None:
-        """A node's storage has written, and says that it is durable."""
+        """A node's storage has completed a write and claims that it is durable."""
 
 
 def numbered(number: int, data: bytes) -> bytes:
-    """Return a proposal's data for a `WatchedMachine`: every proposal has another number."""
+    """Return a proposal's data for a `WatchedMachine`. ``number`` must be unique."""
     return _HEAD.pack(number, 0) + data
 
 
 class WatchedMachine:
-    """A state machine that is told every proposal once, in order, and after `prepare`: what breaks that is reported."""
+    """State machine wrapper, used to check that each proposal is applied once, in order and after `prepare`."""
 
     def __init__(self, machine: StateMachine, node: int, watcher: Watcher, points: CrashPoints) -> None:
         self.machine = machine
-        self.digest = 0  # of all that was applied, in its order; two machines with the same digest are the same
+        self.digest = 0  # of all applied entries in order; equal digests mean equal states
         self._node = node
         self._watcher = watcher
-        self._points = points  # passed before and after `apply`, `freeze` and `adopt`
+        self._points = points  # crash points around `apply`, `freeze` and `adopt`
 
     def prepare(self, data: bytes) -> bytes:
-        """Let the machine prepare, and mark that."""
+        """Prepare a proposal and mark it as prepared."""
         number, marks = _HEAD.unpack_from(data)
         self._watcher.prepared(self._node, number, bool(marks & _PREPARED))
         return _HEAD.pack(number, marks | _PREPARED) + self.machine.prepare(data[_HEAD.size :])
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
-        """Let the machine apply."""
+        """Report and apply a proposal."""
         self._points.reach("apply")
         number, marks = _HEAD.unpack_from(data)
         self._watcher.applied(self._node, index, number, bool(marks & _PREPARED))
@@ -75,15 +75,15 @@ class WatchedMachine:
         return answer
 
     def membership_changed(self, index: int, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Pass it on."""
+        """Delegate to the wrapped machine."""
         self.machine.membership_changed(index, voters, learners)
 
     def knows(self, client_id: int) -> bool:
-        """Pass it on."""
+        """Delegate to the wrapped machine."""
         return self.machine.knows(client_id)
 
     def take_forgotten(self) -> tuple[int, ...]:
-        """Pass it on."""
+        """Delegate to the wrapped machine."""
         return self.machine.take_forgotten()
 
     def freeze(self) -> Iterable[bytes]:
@@ -102,7 +102,7 @@ class WatchedMachine:
         return digest, self.machine.load(chain((head[_DIGEST.size :],), pieces))
 
     def adopt(self, loaded: tuple[int, Any]) -> None:
-        """Take both over."""
+        """Adopt a loaded digest and state."""
         self._points.reach("adopt")
         self._watcher.adopted(self._node)
         self.digest = loaded[0]
@@ -111,7 +111,7 @@ class WatchedMachine:
 
 
 class WatchedStorage:
-    """A storage whose writes are reported. The points are passed before and after each call."""
+    """Storage wrapper that reports writes and passes crash points around each call."""
 
     def __init__(self, storage: Storage, node: int, watcher: Watcher, points: CrashPoints) -> None:
         self._storage = storage
@@ -133,10 +133,10 @@ class WatchedStorage:
         self._points.reach("write done")
 
     def append(self, readies: Sequence[Ready]) -> None:
-        """Write nothing: the simulated journal has no kernel to help it."""
+        """Return None, so that `write` is used: the simulated journal has no asynchronous fsync."""
 
     def synced(self, error: BaseException | None) -> None:
-        """Nothing was appended."""
+        """Do nothing: `append` never writes."""
 
     def save_snapshot(self, snapshot: SnapshotMeta, stream: Iterable[bytes]) -> None:
         """Save a snapshot."""
@@ -150,7 +150,7 @@ class WatchedStorage:
         return self._storage.load_snapshot()
 
     def compact(self, index: int) -> None:
-        """Free what is covered by a snapshot."""
+        """Drop the log segments that a snapshot covers."""
         self._points.reach("compact")
         self._storage.compact(index)
         self._points.reach("compact done")

@@ -1,7 +1,7 @@
-"""Virtual time: one heap of what is to happen, and the clocks of the nodes, which go wrong in their own ways.
+"""Virtual time: one event heap, and per-node clocks that drift and jump.
 
-`HeapClock` is the time of a simulation; `NodeClock` is what one node's code takes for its reactor. Both provide `IReactorTime`.
-Equal seeds give equal runs: what is due at the same time happens in the order in which it was asked for.
+`HeapClock` is the simulation's true time. `NodeClock` stands in for one node's reactor. Both provide `IReactorTime`. Runs are
+deterministic: events due at the same time run in the order in which they were scheduled.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _ROUNDING_SECONDS: Final = 1e-9
 
 @implementer(IDelayedCall)
 class Timer:
-    """A call that is to come; what `callLater` returns."""
+    """A delayed call, as returned by `callLater`."""
 
     __slots__ = ("__weakref__", "_clock", "arguments", "call", "named", "state", "time")
 
     def __init__(
         self, clock: HeapClock | NodeClock, time: float, call: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]
     ) -> None:
-        self.time = time  # when it is due, seconds of that clock
+        self.time = time  # due time in seconds, on its clock
         self.call = call
         self.arguments = arguments
         self.named = named
@@ -39,26 +39,26 @@ class Timer:
         self._clock = clock
 
     def getTime(self) -> float:
-        """Return when it is due, seconds of its clock."""
+        """Return the due time in seconds, on its clock."""
         return self.time
 
     def active(self) -> bool:
-        """Whether it is still to come."""
+        """Return whether the call is still pending."""
         return self.state == _PENDING
 
     def cancel(self) -> None:
-        """Forget it. Raises AlreadyCalled or AlreadyCancelled where it is not to come any more."""
+        """Cancel the call. Raises AlreadyCalled or AlreadyCancelled if it is not pending."""
         self._require_active()
         self.state = _CANCELLED
         self._clock.cancelled(self)
 
     def reset(self, secondsFromNow: float) -> None:  # noqa: N803 - the interface's name
-        """Let it come so many seconds from now. Raises AlreadyCalled or AlreadyCancelled where it is not to come any more."""
+        """Reschedule the call relative to now. Raises AlreadyCalled or AlreadyCancelled if it is not pending."""
         self._require_active()
         self._move(self._clock.seconds() + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:  # noqa: N803 - the interface's name
-        """Postpone the call by so many seconds. Raises AlreadyCalled or AlreadyCancelled if it is over."""
+        """Postpone the call. Raises AlreadyCalled or AlreadyCancelled if it is not pending."""
         self._require_active()
         self._move(self.time + secondsLater)
 
@@ -70,7 +70,7 @@ class Timer:
     def _move(self, time: float) -> None:
         earlier = time < self.time
         self.time = time
-        # A place in the heap that is too early is put right when it comes up.
+        # A heap entry that is too early is rescheduled when it is popped.
         if earlier:
             self._clock.place(self)
 
@@ -83,13 +83,13 @@ class Timer:
 
 @implementer(IReactorTime)
 class HeapClock:
-    """The time of a simulation."""
+    """The true time of a simulation."""
 
     def __init__(self, start: float = 0.0) -> None:
         self._now = start
         self._count = 0
         self._cancelled = 0
-        # A place is compared by its time and its count alone. Without a call it is that of a timer.
+        # Entries are ordered by time and sequence number. One without a call holds a `Timer`.
         self._heap: list[tuple[float, int, Callable[..., Any] | None, Any]] = []
 
     def seconds(self) -> float:
@@ -97,55 +97,55 @@ class HeapClock:
         return self._now
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: Any, **kw: Any) -> Timer:  # noqa: A002
-        """Call something after a delay, seconds."""
+        """Schedule a call after ``delay`` seconds."""
         timer = Timer(self, self._now + _checked(delay), callable, args, kw)
         self.place(timer)
         return timer
 
     def schedule(self, delay: float, call: Callable[..., Any], *arguments: Any) -> None:
-        """Call something after a delay, seconds, without a way back: cheaper than `callLater`."""
+        """Schedule a call that cannot be cancelled, which is cheaper than `callLater`."""
         self._count += 1
         heappush(self._heap, (self._now + delay, self._count, call, arguments))
 
     def getDelayedCalls(self) -> list[Timer]:
-        """Return the timers that are still to come, each once, in the order in which they were made."""
+        """Return the pending timers, in the order in which they were scheduled."""
         timers = {id(subject): subject for _, _, call, subject in sorted(self._heap, key=_count_of) if call is None}
         return [timer for timer in timers.values() if timer.active()]
 
     def step(self) -> bool:
-        """Let the next thing happen; return whether there was one."""
+        """Run the next event. Return False if there is none."""
         while self._heap:
-            if self._happen():
+            if self._run_next():
                 return True
         return False
 
     def run_until(self, time: float) -> None:
-        """Let all happen that is due up to a time, in order; it is that time then."""
+        """Run all events due up to ``time`` in order, and set the clock to it."""
         heap = self._heap
-        happen = self._happen
+        run_next = self._run_next
         while heap and heap[0][0] <= time:
-            happen()
+            run_next()
         self._now = max(self._now, time)
 
     def advance(self, amount: float) -> None:
-        """Let an amount of time pass, seconds."""
+        """Advance the clock by ``amount`` seconds."""
         self.run_until(self._now + amount)
 
     def place(self, timer: Timer) -> None:
-        """Let a timer of this clock come up at its time."""
+        """Put a timer on the heap."""
         self._count += 1
         heappush(self._heap, (timer.time, self._count, None, timer))
 
     def cancelled(self, timer: Timer) -> None:
-        """Note that a timer does not come; its place goes when it comes up, or with many others."""
+        """Count a cancelled timer. Its heap entry is removed when popped, or in a sweep once there are many."""
         self._cancelled += 1
         if self._cancelled > _SWEEP_COUNT and self._cancelled * 2 > len(self._heap):
-            self._heap[:] = [place for place in self._heap if place[2] is not None or place[3].state == _PENDING]
+            self._heap[:] = [entry for entry in self._heap if entry[2] is not None or entry[3].state == _PENDING]
             heapify(self._heap)
             self._cancelled = 0
 
-    def _happen(self) -> bool:
-        """Take the first place; return whether something happened."""
+    def _run_next(self) -> bool:
+        """Pop the first entry, and return whether it ran a call."""
         when, _, call, subject = heappop(self._heap)
         if call is not None:
             self._now = when
@@ -164,11 +164,11 @@ class HeapClock:
 
 @implementer(IReactorTime)
 class NodeClock:
-    """One node's clock: it runs at a rate of its own, and jumps.
+    """One node's clock, which has its own rate and can jump.
 
-    Timers follow the clock's reading, as a reactor's do: a jump ahead makes all that is due by then happen at once, and a jump back
-    delays it. It begins ``offset`` seconds ahead, and advances ``rate`` seconds in a true one. ``run`` gets each call that is due,
-    and may make it later, for a node that sleeps.
+    Timers follow the clock's reading, as in a reactor: a forward jump fires all that become due, and a backward jump delays them.
+    The clock starts ``offset`` seconds ahead and advances ``rate`` seconds per true second. ``run`` receives each due call and may
+    defer it while the node is paused.
     """
 
     def __init__(
@@ -183,55 +183,55 @@ class NodeClock:
         self._stopped = False
 
     def seconds(self) -> float:
-        """Return what the clock shows."""
+        """Return the clock's reading."""
         return self._base + (self._clock.seconds() - self._since) * self._rate
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: Any, **kw: Any) -> Timer:  # noqa: A002
-        """Call something after a delay, seconds of this clock."""
+        """Schedule a call after ``delay`` seconds on this clock."""
         timer = Timer(self, self.seconds() + _checked(delay), callable, args, kw)
         self.place(timer)
         return timer
 
     def getDelayedCalls(self) -> list[Timer]:
-        """Return the timers that are still to come."""
+        """Return the pending timers."""
         return list(self._timers.values())
 
     def jump(self, amount: float) -> None:
-        """Let the clock show so many seconds more, or less."""
+        """Move the clock forward or back by ``amount`` seconds."""
         self._base += amount
         self._place_all()
 
     def set_rate(self, rate: float) -> None:
-        """Let the clock run at another rate from now on."""
+        """Change the clock's rate from now on."""
         self._base, self._since = self.seconds(), self._clock.seconds()
         self._rate = rate
         self._place_all()
 
     def stop(self) -> None:
-        """Call nobody any more, whoever asks for it yet: the node is gone."""
+        """Cancel all current and future timers, because the node has died."""
         self._stopped = True
         for timer in self._timers.values():
             timer.state = _CANCELLED
         self._timers.clear()
 
     def place(self, timer: Timer) -> None:
-        """Let a timer of this clock come up at its time."""
+        """Schedule a timer on the true clock."""
         if self._stopped:
             return
         self._timers[id(timer)] = timer
         missing = timer.time - self.seconds()
-        # Never early, not by a rounding: who is called early asks again, for no time at all.
-        self._clock.schedule(max(missing / self._rate, _ROUNDING_SECONDS) if missing > 0 else 0.0, self._comes_up, timer)
+        # Always advance a little: a timer that rounding made early would otherwise be rescheduled with zero delay for ever.
+        self._clock.schedule(max(missing / self._rate, _ROUNDING_SECONDS) if missing > 0 else 0.0, self._on_due, timer)
 
     def cancelled(self, timer: Timer) -> None:
-        """Note that a timer does not come."""
+        """Forget a cancelled timer."""
         self._timers.pop(id(timer), None)
 
     def _place_all(self) -> None:
         for timer in list(self._timers.values()):
             self.place(timer)
 
-    def _comes_up(self, timer: Timer) -> None:
+    def _on_due(self, timer: Timer) -> None:
         if timer.state != _PENDING:
             return
         if timer.time > self.seconds():
@@ -241,7 +241,7 @@ class NodeClock:
             del self._timers[id(timer)]
             timer.fire()
         else:
-            # Until it is made it can be taken back, as with a reactor that is late.
+            # It can still be cancelled until it runs, as on a busy reactor.
             self._run(partial(self._fire, timer))
 
     def _fire(self, timer: Timer) -> None:
@@ -260,5 +260,5 @@ def _checked(delay: float) -> float:
     return delay
 
 
-def _count_of(place: tuple[float, int, Any, Any]) -> int:
-    return place[1]
+def _count_of(entry: tuple[float, int, Any, Any]) -> int:
+    return entry[1]

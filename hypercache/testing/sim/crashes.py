@@ -1,7 +1,7 @@
-"""Where a node can be killed: every point that its disk, its journal, its network and its state machine pass has a name.
+"""Named crash points in a node's disk, journal, network and state machine.
 
-A crash is an exception that no code catches on purpose, raised at the point; what runs above it is dead already, whatever it does
-with the exception: its disk refuses, its messages go nowhere.
+A crash is a BaseException raised at the point. Code that catches it cannot revive the node: its disk rejects all calls and its
+messages are dropped.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 
 class SimulatedCrash(BaseException):
-    """The process of a node ends here."""
+    """A node's process dies here."""
 
     def __init__(self, point: str) -> None:
         super().__init__(point)
@@ -18,39 +18,39 @@ class SimulatedCrash(BaseException):
 
 
 class CrashPoints:
-    """The points that one node passes, and which of them kills it."""
+    """One node's crash points, and the one that is armed."""
 
     __slots__ = ("_countdown", "_dead", "_name", "_struck", "passed")
 
     def __init__(self) -> None:
-        self.passed: dict[str, int] | None = None  # how often each point was passed, by name; only kept after `count`
+        self.passed: dict[str, int] | None = None  # how often each point was passed; recorded only after `count`
         self._countdown = 0
         self._dead = False
         self._name: str | None = None
         self._struck: Callable[[str], None] | None = None
 
     def count(self) -> dict[str, int]:
-        """Count what is passed from now on; return the counts, which grow."""
+        """Start counting the points passed, and return the live counts."""
         self.passed = {}
         return self.passed
 
     def strike(self, after: int, name: str | None = None, struck: Callable[[str], None] | None = None) -> None:
-        """Kill the node later.
+        """Arm a crash.
 
-        ``after`` counts the points from now on, 1 for the next; with ``name`` those of that name alone. ``struck`` is called first,
-        with the point's name.
+        ``after`` counts points from now on, 1 for the next; with ``name``, only points of that name count. ``struck`` is called
+        with the point's name just before the crash.
         """
         self._countdown = after
         self._name = name
         self._struck = struck
 
     def spare(self) -> None:
-        """Take a strike back, or forget one: the node may live."""
+        """Disarm any pending crash, and allow the node to run again."""
         self._countdown = 0
         self._dead = False
 
     def reach(self, name: str) -> None:
-        """Pass a point. Raises SimulatedCrash at the fatal one and at all later ones, whoever catches the exception."""
+        """Pass a point. Raises SimulatedCrash at the armed point and at all later ones, even if the exception was caught."""
         if self.passed is not None:
             self.passed[name] = self.passed.get(name, 0) + 1
         if self._dead:

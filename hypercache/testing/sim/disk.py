@@ -1,4 +1,4 @@
-"""A directory in memory that loses at a crash what was not synced, and fails as disks do (`hypercache.persistence.disk.Disk`)."""
+"""In-memory `hypercache.persistence.disk.Disk` that loses unsynced data in a crash and simulates disk errors."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _NOTHING: Final = 1 << 62
 
 
 class _Content:
-    """What a file holds, whatever its name."""
+    """A file's content, independent of its name (an inode)."""
 
     __slots__ = ("data", "durable", "high", "lost", "low")
 
     def __init__(self, data: bytes = b"") -> None:
-        self.data = bytearray(data)  # as it is read now
-        self.durable = bytearray(data)  # as the disk has it
+        self.data = bytearray(data)  # as reads see it
+        self.durable = bytearray(data)  # as stored on disk
         self.low, self.high = _NOTHING, 0
-        self.lost = False  # a sync failed: what the disk has of it does not change any more
+        self.lost = False  # set after a failed sync: the durable content never changes again
 
     def write(self, at: int, data: bytes) -> None:
         end = at + len(data)
@@ -34,7 +34,7 @@ class _Content:
             self.data += data
         else:
             self.data[at:end] = data
-        # `low`, `high`: between them, and behind the shorter one's end, the two may differ.
+        # The two copies may differ between `low` and `high`, and past the end of the shorter one.
         self.low = min(self.low, at)
         self.high = max(self.high, end)
 
@@ -51,7 +51,7 @@ class _Content:
         self.low, self.high = _NOTHING, 0
 
     def after_crash(self, random: random.Random, keep: float) -> bytes:
-        """Return what the disk holds after a crash: nothing that was not synced, all, a beginning, or some of the sectors."""
+        """Return the content after a crash, with none, all, a prefix or random sectors of the unsynced data."""
         if self.lost or not self.high or random.random() >= keep:
             return bytes(self.durable)
         data, durable = self.data, self.durable
@@ -73,27 +73,27 @@ class SimulatedDisk:
     """A directory in memory."""
 
     def __init__(self, points: CrashPoints | None = None, capacity: int | None = None) -> None:
-        # Passed before and after every change: ``"append log"`` before bytes are added to ``log-…``, ``"append log done"`` after;
-        # likewise create, open, sync, truncate, replace, remove, and ``"sync directory"``.
+        # Crash points before and after every change: ``"append log"`` before appending to ``log-…``, ``"append log done"`` after.
+        # Likewise for create, open, sync, truncate, replace, remove and ``"sync directory"``.
         self.points = points or CrashPoints()
-        self.capacity = capacity  # how many bytes all files hold together; None for any number
-        self.full = False  # whether nothing can be written, not even where a place was reserved
-        self.denied = 0  # why no file is given, made, renamed or removed (an errno); 0 where they are
-        self.fail_syncs = 0  # how many of the next syncs of files raise EIO; nothing is written to those files any more
-        # `writes`, `syncs`: how often something was appended, and synced.
+        self.capacity = capacity  # maximum total size of all files; None for no limit
+        self.full = False  # whether all writes fail, even to preallocated space
+        self.denied = 0  # errno with which access to files is denied; 0 to allow it
+        self.fail_syncs = 0  # number of upcoming file syncs that raise EIO and freeze their file's durable content
+        # Counters of appends and syncs.
         self.writes = self.syncs = 0
         self._dead = False
         self._names: dict[str, _Content] = {}
         self._durable_names: dict[str, _Content] = {}
-        # What the directory does not have durably yet: changes of names, in order.
+        # Unsynced directory changes, in order.
         self._renamings: list[Callable[[dict[str, _Content]], None]] = []
 
     @property
     def path(self) -> str:
-        """What it is called in errors."""
+        """The name used in error messages."""
         return "simulated"
 
-    # What reads
+    # Reading
 
     def names(self) -> list[str]:
         """Return the names of the files."""
@@ -101,7 +101,7 @@ class SimulatedDisk:
         return list(self._names)
 
     def size(self, name: str) -> int:
-        """Return a file's length, bytes."""
+        """Return a file's size in bytes."""
         return len(self._content(name).data)
 
     def read(self, name: str, offset: int, max_bytes: int) -> bytes:
@@ -110,10 +110,10 @@ class SimulatedDisk:
         self._require_access(name)
         return bytes(content.data[offset : offset + max_bytes])
 
-    # What changes something
+    # Changes
 
     def create(self, name: str, reserve_bytes: int = 0) -> SimulatedFile:
-        """Open a new file, as long as ``reserve_bytes`` where they fit; one of that name is emptied."""
+        """Create a file, truncating any existing one, and preallocate ``reserve_bytes`` if they fit."""
         kind = kind_of(name)
         self.reach(f"create {kind}")
         self._require_access(name)
@@ -131,7 +131,7 @@ class SimulatedDisk:
         return file
 
     def open(self, name: str) -> SimulatedFile:
-        """Open a file to append behind what it holds."""
+        """Open an existing file for appending."""
         kind = kind_of(name)
         self.reach(f"open {kind}")
         self._require_access(name)
@@ -139,7 +139,7 @@ class SimulatedDisk:
         return SimulatedFile(self, content, kind, len(content.data))
 
     def replace(self, old: str, new: str) -> None:
-        """Give a file another name."""
+        """Rename a file."""
         kind = kind_of(new)
         self.reach(f"replace {kind}")
         self._require_access(new)
@@ -160,17 +160,17 @@ class SimulatedDisk:
         self.points.reach(f"remove {kind} done")
 
     def sync(self) -> None:
-        """Make names durable."""
+        """Make directory changes durable."""
         self.reach("sync directory")
         self._durable_names = dict(self._names)
         self._renamings.clear()
         self.points.reach("sync directory done")
 
-    # What goes wrong
+    # Fault injection
 
     @property
     def clean(self) -> bool:
-        """Whether all that is there is there durably; what is removed, or a part of a file to be, does not matter."""
+        """Whether all existing files are fully durable, ignoring removed and temporary (``.part``) ones."""
         durable = self._durable_names
         for name, content in self._names.items():
             if (content.high or content.lost or durable.get(name) is not content) and not name.endswith(".part"):
@@ -178,7 +178,7 @@ class SimulatedDisk:
         return True
 
     def crash(self, random: random.Random, *, keep: float = 0.5) -> SimulatedDisk:
-        """Return the disk after a crash; unsynced data survives with probability ``keep``. This one raises `SimulatedCrash` now."""
+        """Return the disk after a crash; unsynced data survives with probability ``keep``. This object becomes unusable."""
         self._dead = True
         names = dict(self._durable_names)
         if self._renamings and random.random() < keep:
@@ -194,14 +194,14 @@ class SimulatedDisk:
         return survivor
 
     def damage(self, name: str, offset: int, flip: int = 1) -> None:
-        """Flip bits of a byte, as a bad disk does."""
+        """Flip bits of a byte, to simulate corruption."""
         content = self._content(name)
         content.data[offset] ^= flip
         content.durable[offset] ^= flip
 
     @property
     def room(self) -> int:
-        """How many bytes still fit."""
+        """The free space in bytes."""
         if self.capacity is None:
             return _NOTHING
         return self.capacity - sum(len(content.data) for content in self._names.values())
@@ -214,7 +214,7 @@ class SimulatedDisk:
         return content
 
     def reach(self, name: str) -> None:
-        """Pass a point of this disk."""
+        """Pass a crash point."""
         self._require_life()
         self.points.reach(name)
 
@@ -236,14 +236,14 @@ class SimulatedFile:
         self._disk = disk
         self._content = content
         self._end = end
-        # How long it was made.
+        # The preallocated length.
         self._length = end
         self._kind = kind
         self._append, self._append_done = f"append {kind}", f"append {kind} done"
         self._sync, self._sync_done = f"sync {kind}", f"sync {kind} done"
 
     def append(self, data: bytes) -> None:
-        """Add data; on a disk that is full, a part of it."""
+        """Append data. On a full disk, write part of it and raise ENOSPC."""
         disk = self._disk
         disk.reach(self._append)
         content = self._content
@@ -269,24 +269,24 @@ class SimulatedFile:
         disk.points.reach(self._sync_done)
 
     def descriptor(self) -> None:
-        """Return nothing: the kernel knows no such file."""
+        """Return None: there is no real descriptor."""
 
     def truncate(self, size: int) -> None:
-        """Cut the file."""
+        """Truncate the file."""
         self._disk.reach(f"truncate {self._kind}")
         self._content.truncate(size)
         self._end = self._length = size
         self._disk.points.reach(f"truncate {self._kind} done")
 
     def reserve(self, size: int) -> None:
-        """Make the file longer, of zeros, where they fit."""
+        """Extend the file with zeros, if they fit."""
         more = size - self._end
         if 0 < more <= self._disk.room:
             self._content.write(self._end, bytes(more))
             self._length = size
 
     def withdraw(self, size: int) -> None:
-        """Take back what was appended; the file stays as long as it was made."""
+        """Discard appended data, but keep the preallocated length."""
         self._disk.reach(f"truncate {self._kind}")
         self._content.truncate(max(size, self._length))
         if self._length > size:
@@ -295,11 +295,11 @@ class SimulatedFile:
         self._disk.points.reach(f"truncate {self._kind} done")
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close the file."""
 
 
 def kind_of(name: str) -> str:
-    """Return what a file is, without its numbers: ``log`` for ``log-7.hc``, ``snapshot.part`` for ``snapshot-3-1.hc.part``."""
+    """Return a file's kind, without numbers: ``log`` for ``log-7.hc``, ``snapshot.part`` for ``snapshot-3-1.hc.part``."""
     return name.partition("-")[0].partition(".")[0] + (".part" if name.endswith(".part") else "")
 
 

@@ -1,4 +1,4 @@
-"""What every nemesis has: faults of some kinds, one after the other, by chance, each with its end."""
+"""Random fault scheduling, shared by all nemeses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Strikes:
-    """Makes faults until it is told to stop."""
+    """Injects randomly chosen faults until it is stopped."""
 
     def __init__(
         self,
@@ -25,23 +25,23 @@ class Strikes:
         self.active = False
         self._clock = clock
         self._random = random
-        # What makes each kind of fault, with its weight; those of weight 0 never come.
+        # The function and weight of each enabled kind of fault.
         self._kinds = [kind for kind, weight in kinds.items() if weight]
         self._weights = [weight for weight in kinds.values() if weight]
-        self._pause = pause  # draws how long it is to the next one, seconds
-        self._note = note  # told the name of each fault before it is made; None for nobody
+        self._pause = pause  # returns the seconds until the next fault
+        self._note = note  # called with each fault's name before it is injected, if set
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         self.active = True
         self._next()
 
     def stop(self) -> None:
-        """Make no more, and end none: whoever stops this puts all right."""
+        """Stop injecting and ending faults. The caller must repair the remaining ones."""
         self.active = False
 
     def after(self, seconds: float, call: Callable[..., None], *arguments: object) -> None:
-        """End a fault after a while, unless all was put right by then."""
+        """Schedule the end of a fault. It is skipped if the scheduler has stopped by then."""
         self._clock.schedule(seconds, self._end, call, arguments)
 
     def _next(self) -> None:

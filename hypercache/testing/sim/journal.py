@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class SimulatedJournal:
-    """Does blocking work in order, each after a while; who handed it in hears of it after another while, as from a thread."""
+    """Runs jobs in order with a simulated disk latency, and calls their callbacks after a further delay, as a thread would."""
 
     def __init__(
         self,
@@ -27,27 +27,28 @@ class SimulatedJournal:
         told: Callable[[], float],
     ) -> None:
         self._clock = clock
-        self._run = run  # what a call of the node is handed to: it alone knows whether the node lives
-        # Passed before work (``"journal work"``), after it (``"journal worked"``), and once it was told of (``"journal told"``).
+        self._run = run  # runs a call on the node, if it is alive
+        # Crash points before a job (``"journal work"``), after it (``"journal worked"``) and after its callback (``"journal
+        # told"``).
         self._points = points
-        self._seconds = seconds  # returns how long the disk takes this time
-        self._told = told  # returns how long it takes until the loop hears of it
+        self._seconds = seconds  # returns the next job's duration
+        self._told = told  # returns the next callback's delay
         self._jobs: deque[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = deque()
         self._stopped = False
         self._hear_at = 0.0
 
     def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], None]) -> None:
-        """Do work after all that was handed in before; then call ``done``."""
+        """Queue a job. ``done`` is called with its result or exception."""
         self._jobs.append((work, done))
         if len(self._jobs) == 1:
             self._clock.schedule(self._seconds(), self._run, self._work)
 
     def write(self, storage: Storage, readies: Sequence[Ready], done: Callable[[Any, BaseException | None], None]) -> None:
-        """Do ``storage.write(readies)``, as `run` does."""
+        """Queue ``storage.write(readies)`` like `run`."""
         self.run(partial(storage.write, readies), done)
 
     def stop(self) -> None:
-        """Do no more, and call nobody any more."""
+        """Drop the remaining jobs and callbacks."""
         self._stopped = True
         self._jobs.clear()
 
@@ -56,22 +57,22 @@ class SimulatedJournal:
             return
         work, done = self._jobs[0]
         self._points.reach("journal work")
-        result, fault = None, None
+        result, failure = None, None
         try:
             result = work()
-        except Exception as error:  # noqa: BLE001 - whatever it is, it is for who handed it in
-            fault = error
+        except Exception as error:  # noqa: BLE001 - passed to the callback
+            failure = error
         self._points.reach("journal worked")
-        # What is told of later is heard later, as in the queue of a reactor.
+        # Keep the callbacks in order, as a reactor's queue does.
         clock = self._clock
         self._hear_at = max(self._hear_at, clock.seconds() + self._told())
-        clock.schedule(self._hear_at - clock.seconds(), self._run, self._tell, done, result, fault)
+        clock.schedule(self._hear_at - clock.seconds(), self._run, self._tell, done, result, failure)
         self._jobs.popleft()
         if self._jobs:
             clock.schedule(self._seconds(), self._run, self._work)
 
-    def _tell(self, done: Callable[[Any, BaseException | None], None], result: object, fault: Exception | None) -> None:
+    def _tell(self, done: Callable[[Any, BaseException | None], None], result: object, failure: Exception | None) -> None:
         if self._stopped:
             return
-        done(result, fault)
+        done(result, failure)
         self._points.reach("journal told")

@@ -1,4 +1,4 @@
-"""A network between nodes that loses, delays, reorders and doubles messages, and is cut as a test wishes."""
+"""Simulated message network with loss, delay, reordering, duplication and partitions."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ class Carried(Protocol):
 
     @property
     def message(self) -> object:
-        """What it is sent."""
+        """The payload."""
 
 
-# A transport delivers these once at most: who proposes counts the copies that it sent.
+# Never duplicated: a real transport delivers these at most once, and the proposer counts the copies that it sent.
 _ONCE: Final = frozenset({Propose, ProposeResponse})
 
 
 class SimulatedNetwork(Ways):
-    """The links between nodes; each message takes a way of its own, so that later ones overtake earlier ones."""
+    """The links between nodes. Each message has its own random delay, so messages are reordered."""
 
     def __init__(self, clock: HeapClock, random: random.Random, deliver: Callable[[int, int, Any], None]) -> None:
         super().__init__()
-        self.loss = 0.0  # how likely a message is lost
-        self.doubling = 0.0  # how likely it comes twice
-        self.delay = 0.001  # the shortest time on the way, seconds
-        self.jitter = 0.004  # how much longer it may be, seconds
-        self.stray = 0.0  # how likely a message takes ten times as long
-        # `sent`, `lost`: messages, counted.
+        self.loss = 0.0  # probability that a message is dropped
+        self.doubling = 0.0  # probability that it is duplicated
+        self.delay = 0.001  # minimum latency in seconds
+        self.jitter = 0.004  # maximum additional latency in seconds
+        self.stray = 0.0  # probability of a tenfold latency
+        # Message counters.
         self.sent = self.lost = 0
-        self.trace: Callable[[str], None] | None = None  # called with a sentence for what happens to a message; None for nobody
+        self.trace: Callable[[str], None] | None = None  # called with a description of each message's fate, if set
         self._clock = clock  # the true time
         self._chance = random.random
         self._deliver = deliver  # called with sender, receiver and message
 
     def send(self, sender: int, outbound: Carried) -> None:
-        """Carry a message, or lose it."""
+        """Deliver a message after a delay, or drop it."""
         self.sent += 1
         chance = self._chance
         if (self.cut and (sender, outbound.to) in self.cut) or (self.loss and chance() < self.loss):
@@ -66,6 +66,6 @@ class SimulatedNetwork(Ways):
             self._clock.schedule(delay + chance() * 10 * self.jitter, self._deliver, sender, outbound.to, outbound)
 
     def heal(self) -> None:
-        """Let everything pass again, undisturbed."""
+        """Heal all partitions, and stop dropping, duplicating and stalling messages."""
         self.cut.clear()
         self.loss = self.doubling = self.stray = 0.0

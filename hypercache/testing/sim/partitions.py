@@ -1,4 +1,4 @@
-"""Between whom anything gets through."""
+"""Network partitions between simulated nodes."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from collections.abc import Iterable
 
 
 class Ways:
-    """The ways between nodes, each for one direction."""
+    """The set of blocked directed links."""
 
     def __init__(self) -> None:
-        self.cut: set[tuple[int, int]] = set()  # directed pairs (sender, receiver) between which nothing passes
+        self.cut: set[tuple[int, int]] = set()  # blocked (sender, receiver) pairs
 
     def is_cut(self, sender: int, receiver: int) -> bool:
-        """Whether nothing that one sends reaches the other."""
+        """Return whether messages from ``sender`` to ``receiver`` are blocked."""
         return bool(self.cut) and (sender, receiver) in self.cut
 
     def separate(self, some: Iterable[int], others: Iterable[int], *, one_way: bool = False) -> list[tuple[int, int]]:
-        """Cut the links between two groups; ``one_way`` cuts only those from the first. Returns the new pairs, for `mend`."""
+        """Partition two groups; ``one_way`` blocks only traffic from the first. Returns the newly blocked pairs, for `mend`."""
         pairs = [(here, there) for here in some for there in others if here != there]
         if not one_way:
             pairs += [(there, here) for here, there in pairs]
@@ -25,5 +25,5 @@ class Ways:
         return new
 
     def mend(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Let messages pass again."""
+        """Unblock some pairs."""
         self.cut.difference_update(pairs)

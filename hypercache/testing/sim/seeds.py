@@ -1,4 +1,4 @@
-"""Many simulations, on all cores."""
+"""Runs many simulation seeds in parallel."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from hypercache.testing.raft.simulation import Outcome, SimulationError, simulat
 def run_seeds(
     seeds: Iterable[int], seconds: float, jobs: int, run: Callable[[int, float], Outcome] = simulate
 ) -> Iterator[Outcome | str]:
-    """Run simulations in processes of their own. Yields the outcome of each, in any order; a text describes a failure.
+    """Run simulations in worker processes. Yields each outcome, or a failure message, in any order.
 
-    Each lasts ``seconds`` of virtual time. ``run`` runs one, and raises SimulationError if a promise is broken.
+    Each lasts ``seconds`` of virtual time. ``run`` runs one, and raises SimulationError if an invariant is violated.
     """
     attempt = partial(_attempt, seconds=seconds, run=run)
     if jobs == 1:
@@ -27,7 +27,7 @@ def run_seeds(
 
 
 def be_quiet() -> None:
-    """Keep the nodes' logs to themselves: that disks fail is no news here."""
+    """Discard the nodes' logs, which would be full of injected faults."""
     globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
 
 
