@@ -7,7 +7,8 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.logger import LogEvent, globalLogPublisher
+from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
+from zope.interface import implementer
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,6 +32,7 @@ def log_fatal_signals(twistd: Mapping[str, Any], directory: Path) -> None:
         globalLogPublisher.addObserver(_LogFile(directory / name))
 
 
+@implementer(ILogObserver)
 class _LogFile:
     """Keeps the handlers on the current log file: a log observer that checks for a rotation after each line."""
 
