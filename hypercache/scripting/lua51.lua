@@ -7,7 +7,7 @@ local tools = ...
 local error, next, select, tonumber, type, unpack = error, next, select, tonumber, type, unpack
 local byte, find, format, gsub, match = string.byte, string.find, string.format, string.gsub, string.match
 local rep, sub, log, sort = string.rep, string.sub, math.log, table.sort
-local create, resume = coroutine.create, coroutine.resume
+local create, resume, new_table = coroutine.create, coroutine.resume, require('table.new')
 local fail, expected = tools.fail, tools.expected
 
 local INT_MAX = 2 ^ 31 - 1
@@ -22,7 +22,7 @@ end
 
 local strings, tables, maths, coroutines = copied(string), copied(table), copied(math), copied(coroutine)
 strings.gfind, maths.mod = string.gmatch, math.fmod
-tables.move, coroutines.isyieldable = nil, nil
+tables.move, tables.new, coroutines.isyieldable = nil, nil, nil
 
 -- Nested C calls
 --
@@ -182,6 +182,19 @@ function strings.format(layout, ...)
   return format(layout, ...)
 end
 
+-- Return `{...}` with no spare array slots. Then `#` and `unpack` treat its holes as Lua 5.1 does.
+local function list_of(...)
+  local items, count = {...}, select('#', ...)
+  if #items == count then
+    return items
+  end
+  local list = new_table(count, 0)
+  for index = 1, count do
+    list[index] = items[index]
+  end
+  return list
+end
+
 -- LuaJIT also reads binary numbers.
 local function to_number(...)
   local text, base = ...
@@ -191,4 +204,4 @@ local function to_number(...)
   return tonumber(...)
 end
 
-return {string = strings, table = tables, math = maths, coroutine = coroutines, tonumber = to_number}, nesting
+return {string = strings, table = tables, math = maths, coroutine = coroutines, tonumber = to_number, list_of = list_of}, nesting

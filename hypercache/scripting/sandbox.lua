@@ -514,6 +514,7 @@ globals._G = front
 globals.__redis__err__handler = explained
 -- The source that `translation.py` inserts calls these; `pairs(_G)` does not list them.
 local inserted = setmetatable({
+  __redis__list = standard.list_of,
   __redis__return = function(...) return ... end,
   __redis__arg = function(...) return {n = select('#', ...), ...} end,
 }, {__index = nonexistent})

@@ -3,6 +3,7 @@ r"""Rewrites Lua 5.1 source so that LuaJIT reads it as Redis's interpreter does.
 - An unknown escape stands for its character: ``'\.'`` is ``'.'`` and ``'\x41'`` is ``'x41'``.
 - LuaJIT's number literals are refused. ``1LL`` and ``1i`` would load its FFI.
 - A vararg function that does not use ``...`` has its arguments in the table ``arg``.
+- A list that may have holes, such as ``{...}`` or ``{1, nil, 3}``, gets the length that it has in Lua 5.1.
 - ``return redis.call(…)`` is not a tail call. LuaJIT drops the caller's frame for a tail call to a C function too, and an error
   could not name its line. Calls of the script's own functions remain tail calls, so they can recurse without limit.
 """
@@ -38,9 +39,12 @@ _BLOCK_STARTS: Final = frozenset((b"do", b"if", b"repeat", b"{"))
 _BLOCK_ENDS: Final = frozenset((b"end", b"until", b"}"))
 _RETURN_ENDS: Final = frozenset((*_BLOCK_ENDS, b"else", b"elseif", b";", b""))
 _CALL_STARTS: Final = (b"(", b"{", b"[", b'"', b"'")
-# ``sandbox.lua`` defines both globals.
+# ``sandbox.lua`` defines these globals.
+_LIST: Final = b" __redis__list("
 _RETURN: Final = b" __redis__return("
 _ARG: Final = b" local arg = __redis__arg(...);"
+_LIST_MAX_TOKENS: Final = 64
+"""A longer constructor is left as it is: its items might not fit in the arguments of a call."""
 
 
 @dataclass(slots=True)
@@ -74,7 +78,10 @@ def translate(source: bytes) -> tuple[bytes, bytes]:
     gaps.append(source[end:])
     tokens.append(b"")
     checked = b"".join(map(bytes.__add__, gaps, tokens))
-    for index, suffix in _insertions(tokens):
+    insertions = _insertions(tokens)
+    for start, end in _lists_with_holes(tokens):
+        tokens[start], tokens[end] = _LIST, b")"
+    for index, suffix in insertions:
         tokens[index] += suffix
     return checked, b"".join(map(bytes.__add__, gaps, tokens))
 
@@ -119,6 +126,21 @@ def _insertions(tokens: list[bytes]) -> list[tuple[int, bytes]]:
         elif token == b"arg" and functions:
             functions[-1].uses_arg = True
     return insertions
+
+
+def _lists_with_holes(tokens: list[bytes]) -> list[tuple[int, int]]:
+    """Return the indexes of the braces of each constructor without keys that has a ``nil``, or ends in ``...`` or a call."""
+    found, starts = [], []
+    for end, token in enumerate(tokens):
+        if token == b"{":
+            starts.append(end)
+        elif token == b"}" and starts and end - (start := starts.pop()) <= _LIST_MAX_TOKENS:
+            items, last = set(tokens[start:end]), tokens[end - 1]
+            # In these positions a call can replace a constructor without changing how its neighbours are parsed.
+            is_operand = tokens[start - 1] in (b"=", b"(", b",", b"#") and tokens[end + 1] != b"("
+            if is_operand and items.isdisjoint((b"=", b";")) and (last in (b"...", b")") or (b"nil" in items and last != b",")):
+                found.append((start, end))
+    return found
 
 
 def _may_be_call(tokens: list[bytes], start: int, end: int) -> bool:

@@ -366,7 +366,11 @@ return ('%.0f %.0f %.2f %d %d %x'):format(0.5, 2.5, 0.125, 2^53, -2^63, -1)
 return {tonumber('0b11') or 'none', tonumber('0b11', 16), tostring(123456789012345)}
 return {xpcall(function(...) return select('#', ...) end, error, 1)}
 return select('#', pcall(function() end))
-return {type(table.move), type(coroutine.isyieldable)}
+return {#{1,nil,3}, #{nil,nil,3}, #{1,nil}, #{1,nil,3,nil}, #{1,2,nil,4,nil,nil}, #{nil,2,nil}, #{1,2,nil,4,5,nil}, #{1,2,}}
+local function f(...) return #{...} end return {f(), f(1,nil,3), f(nil,nil,3), f(1,nil), f(1,nil,3,nil), f(nil,2,nil)}
+local r = {pcall(function() return nil, 'why' end)} return {select('#', unpack(r)), r[3]}
+local t = {{1}, (function(...) return arg.n end)(nil, 2)} return unpack({t, nil})
+return {type(table.new), type(table.move), type(coroutine.isyieldable)}
 return jit
 return {cjson.encode({a = 1, b = 2}), cjson.encode({x = 1, y = 2}), cjson.encode({a = 1, b = 2, c = 3}), cjson.encode({1, 2, x = 3})}
 local a = {x = nil, y = 5} a.x = {x = a} return cmsgpack.pack(a)
