@@ -92,7 +92,9 @@ class ChaosNode(NodeProcess):
     async def ready(self) -> ChaosNode:
         def is_ready() -> bool:
             assert self.is_alive, f"node {self.number} ended:\n{self.log.read_text()[-4000:]}"
-            return READY.search(self.log.read_text()) is not None
+            # Faults must also hit nodes that are still catching up.
+            log = self.log.read_text()
+            return "the ports are open" in log or READY.search(log) is not None
 
         await eventually(is_ready, READY_SECONDS, f"the start of node {self.number}")
         return self

@@ -101,14 +101,25 @@ def without_errors(cluster: Cluster) -> Iterator[None]:
     acknowledged: Counter[tuple[int, str]] = Counter()
     done = threading.Event()
 
+    @contextmanager
+    def recorded(index: int, store: int) -> Iterator[None]:
+        """Record an error reply to the SELECT of a new connection."""
+        try:
+            yield
+        except redis.ResponseError as error:
+            errors.append(f"{LEVELS[store]} at node {index + 1}: {error!r}")
+
     def work(index: int, store: int) -> None:
         keys = [f"{index}:{number}" for number in range(8)]
-        while not done.wait(0.001):
-            if index >= len(cluster.nodes) or not cluster.nodes[index].is_ready():
-                done.wait(0.1)
+        while not done.wait(0.05):
+            if index >= len(cluster.nodes):
                 continue
-            # A node that stops closes its connections.
-            with suppress(redis.ConnectionError), cluster.nodes[index].client(store) as client:
+            # A node that stops closes its connections. The client returns as soon as the port is open, before the node is ready.
+            with (
+                suppress(redis.ConnectionError),
+                recorded(index, store),
+                cluster.nodes[index].client(store) as client,
+            ):
                 while not done.wait(0.001):
                     pipeline = client.pipeline(transaction=False)
                     for key in keys:

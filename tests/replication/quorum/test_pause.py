@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import TYPE_CHECKING
 
 import pytest
@@ -26,13 +27,14 @@ def cluster(net: Network) -> Cluster:
 
 def errors_until(cluster: Cluster, condition: Callable[[], object]) -> list[bytes]:
     """Keep a write pending at every node until a condition holds; return the error replies."""
-    clients = [(node.client(), b"k%d" % number) for node in cluster.nodes[:3] for number in range(6)]
+    clients = [(node.client(), b"k%d" % number) for number in range(16) for node in cluster.nodes]
+    rng = random.Random(1)  # clients in lockstep would all be idle at the same moments
     replies: list[bytes] = []
     deadline = cluster.net.clock.seconds() + 20
     while not condition() or any(client.waits for client, _ in clients):
         assert cluster.net.clock.seconds() < deadline
         for client, key in clients:
-            if not client.waits and not condition():
+            if not client.waits and not condition() and rng.random() < 0.7:
                 client.send("incr", key)
         cluster.net.run(0.01)
         replies += [client.replies() for client, _ in clients]
