@@ -25,7 +25,7 @@ _COPY_SUFFIX: Final = ".copy"
 
 _LOCK_NAME: Final = "lock"
 _UINT64_MAX: Final = (1 << 64) - 1
-REPLACED: Final = "another process runs as this node: nobody else would see what is written here"
+REPLACED: Final = "another process runs as this node: writes here would not be replicated"
 FORKED: Final = "this node founded a second cluster with the id of an existing one"
 _HIGH_BOOT: Final = 1_000_000
 """Boot number suggested for a rebuilt identity. It must exceed that of every earlier start."""
@@ -182,7 +182,7 @@ def check_directory(directory: Path, node_id: int = 0, expected_cluster: int = 0
     """
     there = next(path for path in (directory, *directory.absolute().parents) if path.exists())
     if not there.is_dir() or not os.access(there, os.W_OK | os.X_OK):
-        reason = "may not be written to" if there.is_dir() else "is no directory"
+        reason = "may not be written to" if there.is_dir() else "is not a directory"
         raise ConfigurationError(f"node.data_dir: the data directory {directory} cannot be used: {there} {reason}")
     stored = _read(directory / FILE_NAME, node_id, expected_cluster)
     return stored.cluster_id if stored else 0
@@ -212,7 +212,7 @@ def _require_nobody(path: Path) -> None:
     """Raise if the identity file is missing although the directory holds a node's data."""
     owner = _owner(path.parent)
     if owner is not None:
-        raise ConfigurationError(f"{path} is missing, and what is kept beside it is node {owner[0]}'s; {_way_out(path)}")
+        raise ConfigurationError(f"{path} is missing, but the directory has data of node {owner[0]}; {_way_out(path)}")
 
 
 def _way_out(path: Path) -> str:
@@ -244,7 +244,7 @@ def _owner(directory: Path) -> tuple[int, int] | None:
 def _compare(setting: str, wanted: int, stored: int, directory: Path) -> None:
     """Check a setting against the stored value. 0 matches anything."""
     if not 0 <= wanted <= _UINT64_MAX:
-        raise ConfigurationError(f"{setting} = {wanted} is no id: it must be below 2 to the 64th")
+        raise ConfigurationError(f"{setting} = {wanted} is not a valid id: it must be below 2**64")
     if wanted and stored and wanted != stored:
         raise ConfigurationError(
             f"{setting} = {wanted}, but {directory} belongs to {stored}; correct the setting, or give the node another --data-dir"

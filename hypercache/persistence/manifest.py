@@ -38,7 +38,7 @@ class Manifest:
         self._disk = disk
         self._name = name
         # Advice for the operator on a missing file.
-        self._advice = advice or f"restore it from a copy, or remove {self.path} to go on with what is left"
+        self._advice = advice or f"restore it from a copy, or remove {self.path} to continue with the remaining files"
         self._lock = threading.Lock()
         self._files = _Files()
         if not current:

@@ -178,7 +178,7 @@ class Raft:
         """
         handler = _HANDLERS.get(type(message))
         if handler is None:
-            raise RaftError(f"{type(message).__name__} is no message of Raft")
+            raise RaftError(f"{type(message).__name__} is not a Raft message")
         changed, self.has_ready = self.has_ready, True
         if handler(self, sender, message, exchange) is _QUIET:
             self.has_ready = changed
@@ -190,7 +190,7 @@ class Raft:
         if not self.promotable:
             raise RaftError("a node that does not vote cannot lead")
         if self.options.lease_ticks and self.hears_leader and self.log.configuration.members() != (self.node_id,):
-            raise RaftError("the lease of a leader that was just heard may still run")
+            raise RaftError("the previous leader's lease may still be valid")
         self.has_ready = True
         if not self.options.pre_vote:
             self.elect()

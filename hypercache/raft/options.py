@@ -67,6 +67,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if self.lease_ticks and not (self.check_quorum and 0 < self.lease_ticks < self.election_ticks):
             raise ConfigurationError("lease_ticks needs check_quorum and must be less than election_ticks")
         if min(self.append_max_bytes, self.inflight_max_count, self.inflight_max_bytes, self.uncommitted_max_bytes) < 1:
-            raise ConfigurationError("the bounds of appends and proposals must be at least 1")
+            raise ConfigurationError("the limits of appends and proposals must be at least 1")
         if self.chunk_bytes < RAFT_SNAPSHOT_HEADER_MAX_BYTES // 64:
             raise ConfigurationError(f"chunk_bytes must be at least {RAFT_SNAPSHOT_HEADER_MAX_BYTES // 64}")

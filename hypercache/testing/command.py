@@ -48,19 +48,19 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m hypercache.testing", description="Simulate groups that things go wrong in.")
+    parser = argparse.ArgumentParser(prog="python -m hypercache.testing", description="Run deterministic simulations with faults.")
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument(
         "--dataplane", dest="kind", action="store_const", const="dataplane", help="simulate quorum stores, not Raft groups"
     )
     kind.add_argument(
-        "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores, likewise"
+        "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"
     )
     parser.set_defaults(kind="group")
-    parser.add_argument("--seed", type=int, help="run this one, and say what came of it")
-    parser.add_argument("--seeds", default="0-99", help="run these: FIRST-LAST")
+    parser.add_argument("--seed", type=int, help="run one seed and print its outcome")
+    parser.add_argument("--seeds", default="0-99", help="range of seeds to run: FIRST-LAST")
     lengths = ", ".join(f"{seconds:g} for a {name}" for name, (_, seconds) in _KINDS.items())
-    parser.add_argument("--seconds", type=float, help=f"how long each lasts, of virtual time ({lengths})")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many processes")
+    parser.add_argument("--seconds", type=float, help=f"virtual duration of each run ({lengths})")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes")
     parser.add_argument("--trace", action="store_true", help="with --seed: also print the digest of all events")
     return parser

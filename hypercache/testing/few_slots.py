@@ -14,7 +14,7 @@ from hypercache.core import COMPILED
 FEW_SLOTS: Final = 256
 
 if "hypercache.ring" in sys.modules:
-    raise ImportError("the slots are counted already")
+    raise ImportError("import this before any module that reads the slot count")
 if COMPILED:
     from hypercache.core._compiled import divide
 

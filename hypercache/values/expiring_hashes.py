@@ -169,7 +169,7 @@ def _decode(data: bytes) -> ExpiringHash:
     try:
         strings, deadlines = _parts.decode(data)
     except msgspec.MsgspecError as error:
-        raise MalformedMessageError(f"what should be a hash is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded hash is damaged: {error}") from None
     fields = strings[::2]
     by_field = {field: deadline for field, deadline in zip(fields, deadlines, strict=False) if deadline > 0}
     if len(strings) != 2 * len(deadlines) or not by_field:

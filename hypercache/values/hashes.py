@@ -76,7 +76,7 @@ def _decode(data: bytes) -> Hash:
     try:
         strings = _strings.decode(data)
     except msgspec.MsgspecError as error:
-        raise MalformedMessageError(f"what should be a hash is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded hash is damaged: {error}") from None
     if len(strings) % 2:
         raise MalformedMessageError("a hash has a field without a value")
     return Hash(zip(strings[::2], strings[1::2], strict=True))

@@ -85,7 +85,7 @@ def _decode(data: bytes) -> List:
     try:
         return List(_strings.decode(data))
     except msgspec.MsgspecError as error:
-        raise MalformedMessageError(f"what should be a list is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded list is damaged: {error}") from None
 
 
 LIST: Final = register(

@@ -175,7 +175,7 @@ class _Reader:
         """Read a length or another unsigned number."""
         number, special = self._length()
         if special:
-            raise PackedError("there is no length where one should be")
+            raise PackedError("expected a length")
         return number
 
     def _length(self) -> tuple[int, bool]:
@@ -243,7 +243,7 @@ def _lzf_decompress(data: bytes, size: int) -> bytes:
         pos += 1
         begin = len(found) - back - 1
         if begin < 0:
-            raise PackedError("a compressed string refers to what is not there")
+            raise PackedError("a compressed string has an invalid back reference")
         for index in range(begin, begin + count + 2):
             found.append(found[index])
         if len(found) > size:
@@ -262,7 +262,7 @@ def _pairs(texts: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
 def _distinct(members: Sequence[bytes]) -> Sequence[bytes]:
     """Return the members after checking that there are no duplicates."""
     if len(set(members)) != len(members):
-        raise PackedError("a member is there twice")
+        raise PackedError("duplicate member")
     return members
 
 
@@ -277,7 +277,7 @@ def _scores(texts: Sequence[bytes]) -> SortedSet:
 
 def _sorted_set(pairs: Sequence[tuple[bytes, float]]) -> SortedSet:
     if any(score != score for _, score in pairs):
-        raise PackedError("a score is no number")
+        raise PackedError("a score is not a number")
     _distinct([member for member, _ in pairs])
     return SortedSet(pairs)
 
@@ -362,7 +362,7 @@ def _stream(reader: _Reader, version: int) -> Stream:
                 entry = reader.id()
                 group.deliver(entry, consumer, pending.pop(entry))
         if pending:
-            raise PackedError("an entry is pending at nobody")
+            raise PackedError("a pending entry has no consumer")
     return value
 
 
@@ -397,7 +397,7 @@ def _plugin_value(reader: _Reader) -> Any:
         raise PackedError("it is of a module that is not here")
     value = decoded(Encoded(reader.string()))
     if reader.length() != _MODULE_END:
-        raise PackedError("there is more of it")
+        raise PackedError("trailing data after a module value")
     return value
 
 
@@ -451,9 +451,9 @@ def restore(data: bytes) -> Any:
     try:
         value = _READERS[reader.take(1)[0]](reader)
         if reader.at != len(data) - _FOOTER.size or (not value and type(value) is not bytes):
-            raise PackedError("there is something else, too, or nothing")
+            raise PackedError("trailing data, or an empty value")
     except (ValueError, KeyError, IndexError, struct.error) as error:
-        raise MalformedMessageError(f"what should be a dumped value is damaged: {error}") from None
+        raise MalformedMessageError(f"a dumped value is damaged: {error}") from None
     return value
 
 

@@ -127,7 +127,7 @@ def decoded(value: bytes) -> Any:
     if type(value) is not Encoded:
         return value
     if not value:
-        raise MalformedMessageError("a value says nothing, not even its type")
+        raise MalformedMessageError("an encoded value has no type code")
     return type_coded(value[0]).decode(value[1:])
 
 

@@ -81,7 +81,7 @@ def _decode(data: bytes) -> Set:
     try:
         members = _strings.decode(data)
     except msgspec.MsgspecError as error:
-        raise MalformedMessageError(f"what should be a set is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded set is damaged: {error}") from None
     found = Set(members)
     if len(found._places) != len(members):
         raise MalformedMessageError("a set has a member twice")

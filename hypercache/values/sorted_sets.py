@@ -135,12 +135,12 @@ def _decode(data: bytes) -> SortedSet:
     try:
         rows = _rows.decode(data)
     except msgspec.MsgspecError as error:
-        raise MalformedMessageError(f"what should be a sorted set is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded sorted set is damaged: {error}") from None
     members, scores = rows[::2], rows[1::2]
     if len(members) != len(scores) or not all(type(member) is bytes for member in members):
         raise MalformedMessageError("a sorted set has a member without a score")
     if not all(type(score) is float and score == score for score in scores):
-        raise MalformedMessageError("a sorted set has a score that is no number")
+        raise MalformedMessageError("a sorted set has a score that is not a number")
     return SortedSet(zip(members, scores, strict=True))  # type: ignore[arg-type]
 
 

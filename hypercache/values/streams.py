@@ -404,7 +404,7 @@ def _decode(data: bytes) -> Stream:
             for entry, pending in each.pending:
                 group.deliver(entry, pending.consumer, pending)
     except (msgspec.MsgspecError, KeyError, ValueError) as error:
-        raise MalformedMessageError(f"what should be a stream is damaged: {error}") from None
+        raise MalformedMessageError(f"an encoded stream is damaged: {error}") from None
     return stream
 
 

@@ -47,7 +47,7 @@ class Stream:
             self._early[sequence & 0xFFFFFFFF] = segment.payload
             self._early_bytes += len(segment.payload)
         if self._early_bytes > _OUT_OF_ORDER_MAX_BYTES:
-            raise MalformedMessageError("the capture lacks a segment, and over 64 MiB came behind it")
+            raise MalformedMessageError("the capture lacks a segment, and over 64 MiB came after it")
         progress = True
         while progress:
             progress = False
@@ -75,7 +75,7 @@ def _segments(file: BinaryIO) -> Iterator[Segment]:
     head = file.read(24)
     order = _MAGICS.get(head[:4])
     if order is None or len(head) < 24:
-        raise MalformedMessageError("this is no pcap file (pcapng can be converted with: editcap -F pcap)")
+        raise MalformedMessageError("this is not a pcap file (pcapng can be converted with: editcap -F pcap)")
     link_type = struct.unpack_from(f"{order}I", head, 20)[0] & 0xFFFF
     if link_type not in _LINK_HEADER_BYTES:
         raise MalformedMessageError(f"the capture's link type {link_type} is not understood")

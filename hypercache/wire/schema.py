@@ -177,7 +177,7 @@ class Schema:
         self._declared: dict[int, type[Message]] = {}
         for cls in messages:
             if not 0 <= cls.TYPE <= 0xFF:
-                raise SchemaError(f"{cls.__name__}: {cls.TYPE} is no type byte")
+                raise SchemaError(f"{cls.__name__}: {cls.TYPE} is not a valid type byte")
             if cls.TYPE in self._by_type or cls.__name__ in self._by_name:
                 raise SchemaError(f"{cls.__name__}: the type 0x{cls.TYPE:02x} or the name is taken")
             _check(cls)

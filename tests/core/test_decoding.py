@@ -57,7 +57,7 @@ DAMAGED = {
     "number for a member": value_of(SET, [1, *MEMBERS]),
     "field without a value": value_of(HASH, [*ITEMS[HASH], b"field"]),
     "score cut short": Encoded(value_of(SORTED_SET, ITEMS[SORTED_SET])[:-1]),
-    "score that is no number": value_of(SORTED_SET, [b"member", math.nan, *ITEMS[SORTED_SET]]),
+    "score that is not a number": value_of(SORTED_SET, [b"member", math.nan, *ITEMS[SORTED_SET]]),
 }
 
 

@@ -74,7 +74,7 @@ def test_a_copy_beside_its_original_is_known_until_that_one_ends(tmp_path: Path,
     second = open_identity(copy)
     assert (original.write_refusal, second.write_refusal) == (
         "",
-        "READONLY another process runs as this node: nobody else would see what is written here",
+        "READONLY another process runs as this node: writes here would not be replicated",
     )
     assert [line for line in log_lines if f"another process runs as node {original.node_id} (known from this machine)" in line]
     # Without its identity it is a node of its own.

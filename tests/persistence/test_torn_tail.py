@@ -70,7 +70,7 @@ def refused_or_whole(data: bytes, whole: Kept) -> bool:
     if refusal is not None:
         assert refusal.path == f"simulated/{NAME}"
         assert 0 <= refusal.offset <= len(data)
-        assert "join anew" in str(refusal)
+        assert "rejoin" in str(refusal)
     return refusal is not None
 
 

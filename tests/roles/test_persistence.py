@@ -140,7 +140,7 @@ def test_a_log_of_the_cluster_that_is_gone_or_not_whole_is_refused_by_name(tmp_p
         with pytest.raises(ConfigurationError, match="its log is gone; give --join"):
             Started(tmp_path)
         return
-    way = "let it join anew" if clustered else f"remove {tmp_path}/raft.json"
+    way = "let it rejoin" if clustered else f"remove {tmp_path}/raft.json"
     with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{way}"):
         Started(tmp_path)
 

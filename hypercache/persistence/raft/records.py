@@ -20,7 +20,7 @@ Record = LogSegment | LogState | LogBatch | AppendEntries
 
 RECORD_TYPES: Final[dict[int, type[Record]]] = {cls.TYPE: cls for cls in (LogSegment, LogState, LogBatch, AppendEntries)}
 BATCH_END_BYTES: Final = len(LogBatch(0).encode_frame())
-ADVICE: Final = "restore the directory from a copy, or remove this node from the cluster and let it join anew with an empty one"
+ADVICE: Final = "restore the directory from a copy, or remove this node from the cluster and let it rejoin with an empty one"
 _READ_BYTES: Final = 1 * MIB
 
 

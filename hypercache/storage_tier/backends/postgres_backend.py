@@ -103,8 +103,8 @@ class PostgresEngine:
                 return
             user, schema = self._writing.execute("SELECT current_user, coalesce(current_schema(), 'public')").fetchone()
             raise BackendRefusedError(
-                f"postgres: {', '.join(missing)} is to be made, and {error.diag.message_primary}; "
-                f'have somebody run GRANT CREATE ON SCHEMA "{schema}" TO "{user}", or the statements in docs/guide/storage.md'
+                f"postgres: cannot create {', '.join(missing)}: {error.diag.message_primary}; "
+                f'an administrator must run GRANT CREATE ON SCHEMA "{schema}" TO "{user}", or the SQL in docs/guide/storage.md'
             ) from None
 
     def _missing_tables(self) -> list[str]:

@@ -70,7 +70,7 @@ class ClusterNemesis:
         """Stop injecting faults and repair all of them."""
         world = self._world
         self._strikes.stop()
-        world.trace("everything is put right")
+        world.trace("all faults are repaired")
         world.wires.heal()
         world.wires.jitter = 0.001
         world.log.lagging.clear()

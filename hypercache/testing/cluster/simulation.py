@@ -98,7 +98,7 @@ class _Run:
         end = self.world.clock.seconds() + seconds
         while reason := condition():
             if self.world.clock.seconds() >= end:
-                raise InvariantError(f"{seconds:g} s after everything was put right {what}: {reason}")
+                raise InvariantError(f"{seconds:g} s after all faults were repaired, {what}: {reason}")
             self._pass(_LOOK_SECONDS)
 
     def _is_settled(self) -> str:
@@ -114,7 +114,7 @@ class _Run:
                 return f"node {node_id} weighs {member.vnodes}, and {'has' if state.in_ring(node_id) else 'lacks'} slots"
         for host in world.hosts.values():
             if host.alive and host.node is not None and host.node.control.applied != world.log.last:
-                return f"node {host.number} has not heard of all that was agreed on"
+                return f"node {host.number} has not applied the whole log"
         return ""
 
     def _is_in_sync(self) -> str:
@@ -163,5 +163,5 @@ class _Run:
         end = self.world.clock.seconds() + _ANSWER_SECONDS
         while not answered:
             if self.world.clock.seconds() >= end:
-                raise InvariantError("nobody counts the keys though everything was put right")
+                raise InvariantError("the final read of all keys did not complete after all faults were repaired")
             self._pass(0.1)

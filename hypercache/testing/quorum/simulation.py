@@ -203,7 +203,9 @@ def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) ->
     if violation is not None:
         raise InvariantError(str(violation))
     if _should_be_well(world) and (not healthy or load.open):
-        raise InvariantError(f"{_CALM_SECONDS:g} s after everything was put right not all is well: {_described(world)}")
+        raise InvariantError(
+            f"{_CALM_SECONDS:g} s after all faults were repaired, the cluster has not recovered: {_described(world)}"
+        )
 
 
 def _is_well(world: World) -> bool:

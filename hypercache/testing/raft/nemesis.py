@@ -65,7 +65,7 @@ class Nemesis:
         """Stop injecting faults: restart dead nodes, heal the network, and restore the disks."""
         group = self._group
         self._strikes.stop()
-        group.note("everything is put right")
+        group.note("all faults are repaired")
         group.network.heal()
         for node in group.nodes.values():
             node.points.spare()

@@ -231,7 +231,7 @@ def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLo
 def _settle(group: SimulatedGroup, load: CellLoad) -> None:
     """Check that the group soon elects a leader, serves requests and converges. Raises InvariantError if not."""
     if not group.run_until(lambda: _is_settled(group.leader), _CALM_SECONDS):
-        group.invariants.broken(f"nobody leads {_CALM_SECONDS:g} s after everything was put right")
+        group.invariants.broken(f"no leader {_CALM_SECONDS:g} s after all faults were repaired")
     # A node removed while isolated never learns of it, and without pre-vote would disrupt the others for ever.
     leading = group.leader
     assert leading is not None
@@ -249,13 +249,13 @@ def _settle(group: SimulatedGroup, load: CellLoad) -> None:
         if group.run_until(lambda: load.answered >= before + 2, 2 * _PATIENCE_SECONDS):  # noqa: B023 - only called within this iteration
             break
     else:
-        group.invariants.broken("a write and a read are not answered though everything was put right")
+        group.invariants.broken("a write and a read are not answered after all faults were repaired")
     assert leader is not None
     members = leader.raft.configuration.members()
     nodes = [node for node in group.nodes.values() if node.alive and node.id in members]
     if not group.run_until(lambda: len({(node.applied, node.digest) for node in nodes}) == 1, _CALM_SECONDS):
         states = {node.id: (node.applied, node.digest) for node in nodes}
-        group.invariants.broken(f"the members do not converge though everything was put right: {states}")
+        group.invariants.broken(f"the members do not converge after all faults were repaired: {states}")
 
 
 def _is_settled(leader: SimulatedNode | None) -> bool:
