@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hypercache.routing.router import PendingBatch
     from hypercache.wire import Message
 
-    _Lane = dict[bytes, "Gets"]
+    _Lane = dict[bytes, "GetBatch"]
 
 
 _HEADS_COUNT: Final = 1024
@@ -66,7 +66,7 @@ class ProxyBatch(ForwardedBatch):
         return super().answered(answer)
 
 
-class Gets(ProxyBatch):
+class GetBatch(ProxyBatch):
     """A forwarded batch of GETs whose replies other clients' GETs may share."""
 
     __slots__ = ("_joined", "keys", "lane", "number")
@@ -155,13 +155,13 @@ class Batches:
         self.number += 1
         first = nodes[0]
         if nodes.count(first) == len(nodes):
-            forwarded_batch = Gets(self, first, session, entries, requests, pending, range(len(keys)))
+            forwarded_batch = GetBatch(self, first, session, entries, requests, pending, range(len(keys)))
             forwarded_batch.open(keys, lane, self.number)
             self.forwarding.send_forwarded_batch(first, forwarded_batch)
             return True
         for node in set(nodes):
             places = [place for place, each in enumerate(nodes) if each == node]
-            forwarded_batch = Gets(self, node, session, entries, requests, pending, places)
+            forwarded_batch = GetBatch(self, node, session, entries, requests, pending, places)
             forwarded_batch.open([keys[place] for place in places], lane, self.number)
             self.forwarding.send_forwarded_batch(node, forwarded_batch)
         return True
@@ -192,7 +192,7 @@ class Batches:
         If one GET must be sent anyway, adding the others to its frame is cheaper than making them wait.
         """
         seen = session.seen
-        in_flight: list[Gets] = []
+        in_flight: list[GetBatch] = []
         for key in keys:
             found = lane.get(key)
             if found is None or found.number <= seen:

@@ -53,12 +53,11 @@ class ReadMeans(msgspec.Struct):
         return (self.near, self.filters, self.budget) == (None, None, None) and not self.policies.reads_copies
 
 
-class Flight:
+class InFlightRead:
     """An in-flight GET and all clients waiting for its reply (`hypercache.routing.forwarding.ReplySink`)."""
 
     __slots__ = (
         "_reads",
-        "asked",
         "call",
         "copies",
         "deadline",
@@ -68,6 +67,7 @@ class Flight:
         "near",
         "node",
         "number",
+        "sent_at",
         "session",
         "slot",
         "source",
@@ -84,7 +84,7 @@ class Flight:
         # The link on which the request was sent, or None if the reply must not be cached.
         self.source: PeerLink | None = None
         self.near = False  # whether the request is a HYPERCACHE.NEAR GET
-        self.asked = 0.0  # reactor time of the request
+        self.sent_at = 0.0  # reactor time of the request
         self.number = 0  # increasing sequence number
         self.done = False
         self.copies: tuple[int, ...] = ()
@@ -105,7 +105,7 @@ class _Lane:
 
     def __init__(self, store: str) -> None:
         self.store = store
-        self.flights: dict[bytes, Flight] = {}
+        self.flights: dict[bytes, InFlightRead] = {}
 
 
 class ProxyReads:
@@ -134,7 +134,7 @@ class ProxyReads:
         self._lanes: dict[tuple[str, int], _Lane] = {}
         self._waiting = 0
         # Heap of flights by the time at which they are hedged.
-        self._due: list[tuple[float, int, Flight]] = []
+        self._due: list[tuple[float, int, InFlightRead]] = []
         self._timer: Any = None
         self._filters = means.filters
         self._is_timed = means.budget is not None or means.policies.reads_copies
@@ -200,11 +200,11 @@ class ProxyReads:
     ) -> Piece:
         """Start a flight and return the request to send."""
         self.number += 1
-        flight = Flight(self, lane, session, piece, slot, node)
+        flight = InFlightRead(self, lane, session, piece, slot, node)
         flight.number = self.number
         lane.flights[flight.key] = flight
         if self._is_timed or near is not None:
-            flight.asked = self._seconds()
+            flight.sent_at = self._seconds()
         budget = self.means.budget
         if budget is not None:
             budget.earn()
@@ -216,7 +216,7 @@ class ProxyReads:
             return Piece(near_get, near_request(flight.key), flight, _FIRST)
         return Piece(piece.entry, piece.request, flight, _FIRST)
 
-    def _join(self, flight: Flight, piece: Piece) -> None:
+    def _join(self, flight: InFlightRead, piece: Piece) -> None:
         if self._waiting >= FORWARDS_MAX_COUNT:
             piece.refuse(BUSY)
             return
@@ -224,22 +224,22 @@ class ProxyReads:
         self.joined += 1
         flight.waiting.append(piece)
 
-    def mark_retried(self, flight: Flight) -> None:
+    def mark_retried(self, flight: InFlightRead) -> None:
         """Mark a flight as retried: its node and start time are no longer known."""
         flight.source = None
-        flight.asked = 0.0
+        flight.sent_at = 0.0
 
     # Replies
 
-    def on_reply(self, flight: Flight, place: int, reply: bytes) -> None:
+    def on_reply(self, flight: InFlightRead, place: int, reply: bytes) -> None:
         """Handle the reply to a flight's first or hedged request."""
         if place == _HEDGE:
             if flight.done or reply.startswith(b"-"):
                 return
             self.hedge_wins += 1
         else:
-            if flight.asked and self._is_timed and not reply.startswith(b"-"):
-                self.means.speeds.record(flight.node, self._seconds() - flight.asked)
+            if flight.sent_at and self._is_timed and not reply.startswith(b"-"):
+                self.means.speeds.record(flight.node, self._seconds() - flight.sent_at)
             if flight.near:
                 reply = self._keep(flight, reply)
             if self._filters is not None and reply in _NILS:
@@ -254,7 +254,7 @@ class ProxyReads:
         for piece in waiting:
             piece.answer(reply)
 
-    def _keep(self, flight: Flight, reply: bytes) -> bytes:
+    def _keep(self, flight: InFlightRead, reply: bytes) -> bytes:
         """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the clients."""
         try:
             answer = NearReply.parse(reply)
@@ -265,7 +265,7 @@ class ProxyReads:
             return reply
         near = self.means.near
         if near is not None and flight.source is not None and self._primary_of(flight.session.store, flight.slot) == flight.node:
-            near.fill(flight.node, flight.source, flight.lane.store, flight.key, answer, flight.asked)
+            near.fill(flight.node, flight.source, flight.lane.store, flight.key, answer, flight.sent_at)
         return answer.reply
 
     # Writes
@@ -298,9 +298,9 @@ class ProxyReads:
     # Hedging
 
     def _is_recent(self, store: str, key: bytes) -> bool:
-        return self.means.recent is not None and self.means.recent.may_have(store, key)
+        return self.means.recent is not None and self.means.recent.may_contain(store, key)
 
-    def _schedule_hedge(self, flight: Flight, node: int, holders: tuple[int, ...], live: frozenset[int]) -> None:
+    def _schedule_hedge(self, flight: InFlightRead, node: int, holders: tuple[int, ...], live: frozenset[int]) -> None:
         """Schedule a hedged request to another replica in case the reply is slow."""
         threshold = self.means.speeds.threshold(node)
         if threshold is None:
@@ -308,7 +308,7 @@ class ProxyReads:
         flight.copies = tuple(each for each in holders if each != node and each in live)
         if not flight.copies:
             return
-        due = flight.asked + threshold
+        due = flight.sent_at + threshold
         heappush(self._due, (due, flight.number, flight))
         timer = self._timer
         if timer is None or not timer.active():
@@ -326,7 +326,7 @@ class ProxyReads:
         if due:
             self._timer = self._clock.callLater(max(0.0, due[0][0] - now), self._hedge_due)
 
-    def _hedge(self, flight: Flight) -> None:
+    def _hedge(self, flight: InFlightRead) -> None:
         means = self.means
         assert means.budget is not None, "hedges are only scheduled with a budget"
         node = means.choice.another(flight.node, flight.copies, frozenset(flight.copies))

@@ -26,7 +26,7 @@ class RecentKeys:
             self._newer.clear()
         self._newer.update([(store, key) for key in keys])
 
-    def may_have(self, store: str, key: bytes) -> bool:
+    def may_contain(self, store: str, key: bytes) -> bool:
         """Return whether a key may have been written recently."""
         self._turn()
         pair = (store, key)

@@ -8,7 +8,7 @@ from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
-from hypercache.proxy.reads import Flight, ProxyReads, ReadMeans
+from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadMeans
 from hypercache.resp.placement import CROSS_SLOT, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
@@ -157,7 +157,7 @@ class ProxyRouter(Router):
             elif not served or entry is not self._get or request[1] in written:
                 to_primaries.setdefault(primary, []).append(piece)
             elif piece.attempts:
-                if isinstance(piece.sink, Flight):
+                if isinstance(piece.sink, InFlightRead):
                     self.reads.mark_retried(piece.sink)
                 to_primaries.setdefault(primary, []).append(piece)
             else:

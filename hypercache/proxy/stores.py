@@ -66,18 +66,18 @@ class ClusterQuestions:
     def _ask(self, entry: Command, request: list[bytes], done: Done) -> None:
         self._anywhere.ask(self._session, entry, request, done)
 
-    def when(self, heard: Callable[[ControlState], bool], then: Callable[[], None]) -> None:
+    def when(self, predicate: Callable[[ControlState], bool], then: Callable[[], None]) -> None:
         """Call ``then`` once the cluster state satisfies a predicate, or after the timeout."""
-        if heard(self.state):
+        if predicate(self.state):
             then()
             return
-        waiting = _Waiter(heard, then)
+        waiting = _Waiter(predicate, then)
         self._waiting.append(waiting)
         waiting.timer = self._clock.callLater(self._timeout, self._end, waiting)
 
     def applied(self, state: ControlState) -> None:
         """Wake the waiters that a new cluster state satisfies."""
-        for waiting in [each for each in self._waiting if each.heard(state)]:
+        for waiting in [each for each in self._waiting if each.predicate(state)]:
             self._end(waiting)
 
     def stop(self) -> None:
@@ -96,7 +96,7 @@ class ClusterQuestions:
 class _Waiter(msgspec.Struct, eq=False):
     """A callback that waits for a cluster state."""
 
-    heard: Callable[[ControlState], bool]
+    predicate: Callable[[ControlState], bool]
     then: Callable[[], None]
     timer: Any = None
 

@@ -98,7 +98,7 @@ class Raft:
         self._contact = 0 if options.lease_ticks and state.term else options.election_ticks
         self._timeout = 0
         # Whether the election timeout is shortened because the link to the leader closed.
-        self._hurried = False
+        self._short_timeout = False
         self._restart_timer()
         self._chunks: tuple[Chunk, ...] = ()
         self._snapshot: SnapshotMeta | None = None
@@ -329,7 +329,7 @@ class Raft:
         if node_id and node_id == self.leader != self.node_id and options.pre_vote and not options.lease_ticks:
             self._contact = options.election_ticks
             self._timeout = self._elapsed + 1 + self._random.randrange(max(1, options.election_ticks // 3))
-            self._hurried = True
+            self._short_timeout = True
 
     def ready(self) -> Ready:
         """Return the pending work (see `hypercache.raft.ready`)."""
@@ -398,7 +398,7 @@ class Raft:
         return self._elapsed >= self._timeout
 
     def _restart_timer(self) -> None:
-        self._hurried = False
+        self._short_timeout = False
         self._elapsed = 0
         self._timeout = self.options.election_ticks + self._random.randrange(self.options.election_ticks)
 
@@ -446,13 +446,13 @@ class Raft:
 
     # The log
 
-    def _heard(self, sender: int, term: int) -> None:
+    def _follow_leader(self, sender: int, term: int) -> None:
         """Accept ``sender`` as the leader of a term that is at least this node's."""
         if term == self.term and self.leader not in (0, sender):
             raise ConsistencyError(f"nodes {self.leader} and {sender} both lead term {term}")
         if term > self.term or self.leader != sender or not isinstance(self.role, Follower):
             self.become_follower(term, sender)
-        if self._hurried:
+        if self._short_timeout:
             self._restart_timer()
         self._elapsed = self._contact = 0
 
@@ -460,7 +460,7 @@ class Raft:
         if message.term < self.term:
             self.outbox.promise(sender, AppendResponse(self.term, False, 0, 0), exchange)
             return
-        self._heard(sender, message.term)
+        self._follow_leader(sender, message.term)
         assert isinstance(self.role, Follower)
         response = self.role.append(message)
         log = self.log
@@ -487,7 +487,7 @@ class Raft:
         if message.term < self.term:
             self.outbox.promise(sender, SnapshotResponse(self.term, False, 0), exchange)
             return
-        self._heard(sender, message.term)
+        self._follow_leader(sender, message.term)
         assert isinstance(self.role, Follower)
         self.outbox.promise(sender, self.role.install(message), exchange)
 

@@ -74,9 +74,9 @@ class Leader:
         active = {node: int(progress.active) for node, progress in self.progress.items()}
         for progress in self.progress.values():
             progress.active = False
-        return bool(self._agreed(active, 1))
+        return bool(self._quorum_value(active, 1))
 
-    def _agreed(self, values: dict[int, int], own: int) -> int:
+    def _quorum_value(self, values: dict[int, int], own: int) -> int:
         """Return the highest value that a majority has reached, given the followers' values and this node's."""
         configuration = self._raft.log.configuration
         values[self._raft.node_id] = own
@@ -153,7 +153,7 @@ class Leader:
         log = raft.log
         if log.committed == log.last_index:
             return
-        index = self._agreed({node: progress.match for node, progress in self.progress.items()}, log.durable)
+        index = self._quorum_value({node: progress.match for node, progress in self.progress.items()}, log.durable)
         if index <= log.committed or log.term_of(index) != raft.term:
             return
         log.commit_to(index)
@@ -169,7 +169,7 @@ class Leader:
                 self._append_configuration(configuration.leave())
             return
         if len(self.progress) >= len(configuration.members()):
-            self._dismiss(configuration)
+            self._drop_removed(configuration)
         if raft.node_id not in configuration.voters:
             # A leader manages the change that removes it, and steps down once that is committed (dissertation, section 4.2.2).
             self.replication.heartbeat()
@@ -178,7 +178,7 @@ class Leader:
             raft.outbox.tell(successor, TimeoutNow(raft.term, raft.node_id))
             raft.become_follower(raft.term, 0)
 
-    def _dismiss(self, configuration: Configuration) -> None:
+    def _drop_removed(self, configuration: Configuration) -> None:
         """Send the commit index to removed members one last time, then stop replicating to them."""
         if self.progress.keys() - set(configuration.members()):
             self.flush()
@@ -233,7 +233,7 @@ class Leader:
     def _lease_holds(self) -> bool:
         if not self._leases:
             return False
-        heard = self._agreed({node: progress.acked_tick + 1 for node, progress in self.progress.items()}, self._ticks + 1) - 1
+        heard = self._quorum_value({node: progress.acked_tick + 1 for node, progress in self.progress.items()}, self._ticks + 1) - 1
         return heard >= 0 and self._ticks - heard < self._raft.options.lease_ticks
 
     def _confirm_reads(self) -> None:
@@ -241,7 +241,7 @@ class Leader:
         if barrier is None:
             return
         raft = self._raft
-        acked = self._agreed(
+        acked = self._quorum_value(
             {node: progress.acked_exchange for node, progress in self.progress.items()}, raft.outbox.last_exchange + 1
         )
         if acked > barrier:

@@ -78,7 +78,7 @@ class RaftLog:
         # Cumulative entry sizes, so that the size of a range takes one subtraction.
         self._sizes: list[int] = [0]
         self._configurations: list[tuple[int, Configuration]] = [(snapshot.index, snapshot.configuration)]
-        self._see_configurations()
+        self._update_configuration()
         # `committed`: the highest index known to be committed.
         # `applied`: the highest index handed to the state machine.
         self.committed = self.applied = self.handed = snapshot.index
@@ -88,7 +88,7 @@ class RaftLog:
         """The term of the last entry."""
         return self._entries[-1].term if self._entries else self._offset_term
 
-    def _see_configurations(self) -> None:
+    def _update_configuration(self) -> None:
         self.configuration_index, self.configuration = self._configurations[-1]
 
     def configuration_at(self, index: int) -> Configuration:
@@ -161,7 +161,7 @@ class RaftLog:
             index = self.add(entry)
             if configuration is not None:
                 self._configurations.append((index, configuration))
-                self._see_configurations()
+                self._update_configuration()
 
     def merge(self, prev_index: int, entries: Sequence[LogEntry]) -> None:
         """Merge entries that follow a matching entry: keep the equal ones, and replace all from the first conflict (figure 2).
@@ -194,7 +194,7 @@ class RaftLog:
         del self._sizes[index - self._offset :]
         while self._configurations[-1][0] >= index:
             self._configurations.pop()
-        self._see_configurations()
+        self._update_configuration()
         self.last_index = index - 1
         self.durable = min(self.durable, index - 1)
         self.handed = min(self.handed, index - 1)
@@ -245,7 +245,7 @@ class RaftLog:
         configuration = self.configuration_at(index)
         self.snapshot = SnapshotMeta(index, self.term_of(index), configuration)
         self._configurations = [(index, configuration), *(item for item in self._configurations if item[0] > index)]
-        self._see_configurations()
+        self._update_configuration()
         cut = index - keep - self._offset
         if cut > 0:
             self._offset_term = self.term_of(index - keep)

@@ -157,7 +157,7 @@ class Replication:
         if progress.paused:
             waits = progress.chunk_exchange and self.tick - progress.chunk_tick < raft.options.election_ticks
             if waits and progress.due:
-                self._show_life(node, progress)
+                self._send_keepalive(node, progress)
             if waits or not progress.due:
                 return
         chunk = raft.snapshots.read(progress.snapshot.index, progress.offset, raft.options.chunk_bytes)
@@ -168,7 +168,7 @@ class Replication:
         if chunk is None:
             # No snapshot is readable yet: retry at the next heartbeat.
             progress.paused = True
-            self._show_life(node, progress)
+            self._send_keepalive(node, progress)
             return
         snapshot = progress.snapshot
         progress.due = False
@@ -180,7 +180,7 @@ class Replication:
         progress.chunk_exchange = raft.outbox.request(node, message)
         progress.paused = True
 
-    def _show_life(self, node: int, progress: Progress) -> None:
+    def _send_keepalive(self, node: int, progress: Progress) -> None:
         """Send an empty AppendEntries that matches any log, as a heartbeat."""
         raft = self._raft
         exchange = raft.outbox.request(node, AppendEntries(raft.term, raft.node_id, 0, 0, 0, ()))

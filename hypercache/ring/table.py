@@ -24,7 +24,7 @@ _RANK_BITS: Final = 32
 _BYTE_VALUES: Final = 256
 
 
-class Places:
+class SlotPositions:
     """The ring positions of all slots under one placement."""
 
     def __init__(self, placement: int) -> None:
@@ -38,7 +38,7 @@ class Places:
         )
 
 
-places_of = cache(Places)
+positions_of = cache(SlotPositions)
 
 
 class SlotTable:
@@ -91,7 +91,7 @@ class SlotTable:
         found: dict[Replicas, int] = {}
         sizes: list[int] = []
         walked: list[int] = []
-        places = places_of(placement)
+        places = positions_of(placement)
         for count, ranks in _walk(_ranked_tokens(ordered), min(length, len(ids)), places.bounds):
             place = found.setdefault(ranks, len(found))
             if place == len(sizes):

@@ -89,7 +89,7 @@ class ReadThrough:
         self._links = links
         self._queue = queue
         self._keyspace = keyspace
-        self._asking = asking
+        self._client = asking
         self._slow_client = patient
         self._clock = clock
         self._outage = Outage(_log, clock, "the storage tier cannot be read", "the storage tier can be read again")
@@ -202,7 +202,7 @@ class ReadThrough:
         """Return the store's batch for this reactor iteration, starting a new one if it is full."""
         fetch = self._buffered.get(store.name)
         if fetch is None or len(fetch.keys) >= STORAGE_FETCH_MAX_COUNT:
-            fetch = self._buffered[store.name] = _Fetch(store, self._asking)
+            fetch = self._buffered[store.name] = _Fetch(store, self._client)
             self._clock.callLater(0, self._begin, fetch)
         return fetch
 
@@ -250,7 +250,7 @@ class ReadThrough:
             floored.add(store.name)
             store.apply_flush(floor)
 
-        return self._asking.floor(link, store.name).addCallback(on_done)
+        return self._client.floor(link, store.name).addCallback(on_done)
 
     def _on_responses(self, responses: list[tuple[bool, Any]], fetch: _Fetch, node_ids: list[int]) -> None:
         results = [response for success, response in responses if success]
@@ -308,7 +308,7 @@ class ReadThrough:
     def _split(self, fetch: _Fetch) -> None:
         """Split a fetch whose reply exceeded a frame, and fetch the halves one after the other."""
         half = len(fetch.keys) // 2
-        first, second = _Fetch(fetch.store, self._asking), _Fetch(fetch.store, self._asking)
+        first, second = _Fetch(fetch.store, self._client), _Fetch(fetch.store, self._client)
         first.keys, second.keys = fetch.keys[:half], fetch.keys[half:]
         parts = [(part, frozenset(part.keys)) for part in (first, second)]
         for done, keys in fetch.waiters:

@@ -8,8 +8,8 @@ if "--cluster" in sys.argv:
     import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count, in every worker process
 
 from hypercache.testing.command import main
-from hypercache.testing.sim.seeds import be_quiet
+from hypercache.testing.sim.seeds import discard_logs
 
 if __name__ == "__main__":
-    be_quiet()
+    discard_logs()
     sys.exit(main())

@@ -77,9 +77,9 @@ def test_a_lost_link_takes_along_what_came_over_it_alone() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"1", 10)
     near.fill("b", SLOT + 1, 1, 0, b"l", b"2", 10)
-    near.lose("a")
+    near.drop_source("a")
     assert (near.get(b"k", 0), near.get(b"l", 0), len(near)) == (None, (b"2",), 1)
-    near.lose("a")
+    near.drop_source("a")
 
 
 def test_a_flushed_store_forgets_all_and_takes_nothing_that_was_read_before() -> None:

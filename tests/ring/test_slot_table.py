@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from hypercache.limits import VNODES_COUNT
 from hypercache.ring import RingMember, SlotTable, difference, node_hash
-from hypercache.ring.table import _walk, places_of
+from hypercache.ring.table import _walk, positions_of
 from hypercache.slots import SLOTS, Placement
 from tests.ring import second_ring
 
@@ -113,7 +113,7 @@ def test_slots_with_the_same_nodes_share_one_list() -> None:
 
 def walked(tokens: list[int], length: int) -> dict[int, tuple[int, ...]]:
     """Return the ranks of each slot's nodes."""
-    places = places_of(Placement.SCATTERED)
+    places = positions_of(Placement.SCATTERED)
     ranks = chain.from_iterable(repeat(ranks, count) for count, ranks in _walk(tokens, length, places.bounds))
     return dict(zip(reversed(places.clockwise), ranks, strict=True))
 

@@ -10,7 +10,7 @@ from typing import Final
 import hypercache.testing.few_slots  # noqa: F401 - before all that counts slots
 from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.simulation import simulate_cluster
-from hypercache.testing.sim.seeds import be_quiet
+from hypercache.testing.sim.seeds import discard_logs
 
 from .cluster_mutants import MUTANTS
 
@@ -48,5 +48,5 @@ def _run(make: scenarios.ClusterScenarioMaker, seed: int) -> None:
 
 
 if __name__ == "__main__":
-    be_quiet()
+    discard_logs()
     main()

@@ -201,7 +201,7 @@ def commits_entries_of_earlier_terms() -> list[Any]:
 
     def commit(self: Leader) -> None:
         log = self._raft.log
-        index = self._agreed({node: progress.match for node, progress in self.progress.items()}, log.durable)
+        index = self._quorum_value({node: progress.match for node, progress in self.progress.items()}, log.durable)
         original(self)
         if self._raft.role is self:
             log.commit_to(min(index, log.last_index))
@@ -351,7 +351,7 @@ def learners_count() -> list[Any]:
         values[self._raft.node_id] = own
         return quorum.joint_value(configuration.members(), configuration.outgoing, values)
 
-    return [patch.object(Leader, "_agreed", agreed)]
+    return [patch.object(Leader, "_quorum_value", agreed)]
 
 
 @mutant
@@ -372,7 +372,7 @@ def keeps_configurations_that_were_cut_off() -> list[Any]:
         kept = list(self._configurations)
         original(self, index)
         self._configurations = kept
-        self._see_configurations()
+        self._update_configuration()
 
     return [patch.object(RaftLog, "truncate", truncate)]
 

@@ -17,7 +17,7 @@ from hypercache.limits import BLOCKED_SLICE_SECONDS
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, ClusterFaults
-from hypercache.testing.cluster.holdings import Holdings
+from hypercache.testing.cluster.holdings import ObservedData
 from hypercache.testing.cluster.keys import Write, WrittenKey
 from hypercache.testing.cluster.scenarios import deaths
 
@@ -110,7 +110,7 @@ def test_what_only_the_dead_had_is_owed_to_no_reader() -> None:
 def test_who_has_given_a_slot_up_answers_for_nothing_in_it() -> None:
     asked = Asked(3)
     world = asked.world
-    holdings = Holdings(world, [b"key"])
+    holdings = ObservedData(world, [b"key"])
     assert asked.ask(1, b"SET", b"key", b"1") == b"OK"
     holdings.look()
     assert holdings.replicated(b"key") == 1

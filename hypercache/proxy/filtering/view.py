@@ -81,7 +81,7 @@ class FilterView:
         peer_filter = self._peer_filters.get((node_id, store))
         if peer_filter is None or self._seconds() > peer_filter.trusted_until or peer_filter.filter.contains(hash_of(key)):
             return True
-        if self._recent.may_have(store, key):
+        if self._recent.may_contain(store, key):
             return True
         self.spared += 1
         return False
@@ -93,7 +93,9 @@ class FilterView:
             return []
         by_hash = {hash_of(key): key for key in keys}
         absent = [
-            by_hash[each] for each in peer_filter.filter.missing(list(by_hash)) if not self._recent.may_have(store, by_hash[each])
+            by_hash[each]
+            for each in peer_filter.filter.missing(list(by_hash))
+            if not self._recent.may_contain(store, by_hash[each])
         ]
         self.spared += len(absent)
         return absent

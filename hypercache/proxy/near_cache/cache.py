@@ -162,7 +162,7 @@ class NearCache:
         if self._links.get(link.node_id) is link:
             del self._links[link.node_id]
         for entries in self._stores.values():
-            entries.lose(link)
+            entries.drop_source(link)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Drop the values received on the old link, and switch to the new one."""

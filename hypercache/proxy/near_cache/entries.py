@@ -25,12 +25,12 @@ class _Mark(msgspec.Struct):
 
     Attributes:
         view: the slot's view.
-        following: the number of the next change.
+        next_sequence: the number of the next change.
         keys: the slot's keys cached from that node.
     """
 
     view: int
-    following: int
+    next_sequence: int
     keys: set[bytes]
 
 
@@ -121,7 +121,7 @@ class NearEntries:
         """
         state = self._source(source)
         mark = state.marks.get(slot)
-        if sequence < (state.floor if mark is None else mark.following) or (mark is not None and view < mark.view):
+        if sequence < (state.floor if mark is None else mark.next_sequence) or (mark is not None and view < mark.view):
             return False
         for other, other_state in self._sources.items():
             # If two nodes have served this slot as primary, the later one wins.
@@ -153,14 +153,14 @@ class NearEntries:
         mark = state.marks.get(slot)
         if mark is None:
             mark = state.marks[slot] = _Mark(view, state.floor, set())
-        if first > mark.following or view > mark.view:
+        if first > mark.next_sequence or view > mark.view:
             self._flush(mark)
             mark.view = max(mark.view, view)
         for number, key in enumerate(keys, first):
             entry = self._entries.get(key)
             if entry is not None and (entry.source != source or entry.sequence <= number):
                 self.forget(key)
-        mark.following = max(mark.following, first + len(keys))
+        mark.next_sequence = max(mark.next_sequence, first + len(keys))
 
     def flush(self, source: Hashable, floor: int) -> None:
         """Apply a node's invalidation of the whole store.
@@ -172,7 +172,7 @@ class NearEntries:
         state.floor = max(floor, state.floor)
         state.marks.clear()
 
-    def lose(self, source: Hashable) -> None:
+    def drop_source(self, source: Hashable) -> None:
         """Drop a node's values, because its invalidations have stopped."""
         lost = self._sources.get(source)
         if lost is not None:

@@ -54,7 +54,7 @@ _ALL: Final = b"\1" * SLOTS
 class _StorageNode:
     """Backfill state of one storage node."""
 
-    __slots__ = ("asked_at", "filled", "known", "lacking", "link", "running", "since", "todo")
+    __slots__ = ("filled", "known", "lacking", "link", "queried_at", "running", "since", "todo")
 
     def __init__(self, since: int) -> None:
         self.since = since  # log index at which it joined
@@ -64,7 +64,7 @@ class _StorageNode:
         self.lacking: set[int] = set()  # incomplete slots among those that this node serves
         self.todo: set[int] = set()  # slots that this node took over and must compare
         self.running = False
-        self.asked_at = 0.0
+        self.queried_at = 0.0
 
 
 class Filling:
@@ -86,7 +86,7 @@ class Filling:
         self._keyspace = keyspace
         self._queue = queue
         self._read_through = reading
-        self._asking = asking
+        self._client = asking
         self._members = members
         self._link_to = link_to
         self._queue_max = queue_max
@@ -203,11 +203,11 @@ class Filling:
 
     async def _sync(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
         """Backfill one storage node as far as is currently possible."""
-        if node.link is not link or self._clock.seconds() >= node.asked_at + STORAGE_COLLECT_SECONDS:
-            filled = await self._asking.filled(link, node.since)
+        if node.link is not link or self._clock.seconds() >= node.queried_at + STORAGE_COLLECT_SECONDS:
+            filled = await self._client.filled(link, node.since)
             node.filled = bytearray(map(int, f"{filled:0{SLOTS}b}"[::-1]))
             node.lacking = {slot for slot in self._served if not node.filled[slot]}
-            node.link, node.known, node.asked_at = link, True, self._clock.seconds()
+            node.link, node.known, node.queried_at = link, True, self._clock.seconds()
         while not self._stopped and link.usable:
             # A slot cannot be completed while another storage node is unreachable: it may have the only copy of a record.
             can_complete = all(self._is_reachable(other) for other in self._nodes)
@@ -223,7 +223,7 @@ class Filling:
                     await self._compare_with(link, self._link_to(other_id), store, lacking)
             await self._queue.when_delivered(node_id)
             if lacking:
-                await self._asking.mark_filled(link, node.since, _bitmap(lacking))
+                await self._client.mark_filled(link, node.since, _bitmap(lacking))
             for slot in lacking:
                 node.filled[slot] = 1
             if generation != self._generation:
@@ -273,7 +273,7 @@ class Filling:
                 raise RequestError("another storage node has gone away")
             cursors = [(slot, b"") for slot in slots[start : start + STORAGE_SCANS_COUNT]]
             while cursors:
-                pages = await self._asking.parts(other, store.name, cursors, STORAGE_WARM_UP_COUNT)
+                pages = await self._client.parts(other, store.name, cursors, STORAGE_WARM_UP_COUNT)
                 await self._add_missing(link, store, [record for _, records in pages for record in records])
                 cursors = [(slot, cursor) for (slot, _), (cursor, _) in zip(cursors, pages, strict=True) if cursor]
 
@@ -288,7 +288,7 @@ class Filling:
             await self._pause()
 
     async def _stamps_at(self, link: PeerLink, store: Store, keys: list[bytes]) -> dict[bytes, int]:
-        return dict(zip(keys, await self._asking.stamps(link, store.name, keys), strict=True))
+        return dict(zip(keys, await self._client.stamps(link, store.name, keys), strict=True))
 
     def _add(self, record: StoredRecord) -> None:
         self.added += 1

@@ -25,7 +25,7 @@ class QueueIndex:
         # The pending changes that are being sent, in order. Excludes rejected changes, held-back records and deltas.
         self.names: OrderedDict[int, Name] = OrderedDict()
         self.dropped: list[int] = []  # numbers to delete from disk in the next commit
-        self._aside = aside
+        self._rejected = aside
         # By key, the numbers of the earlier entries that its latest delta builds on.
         self._bases: dict[Name, list[int]] = {}
         # Last number and earliest stamp of each unacknowledged commit, oldest first. At the size limit, entries are merged.
@@ -75,7 +75,7 @@ class QueueIndex:
     def refused(self, queued: QueuedChange) -> None:
         """Move a change to the rejected set, unless a later change has replaced it."""
         if self.names.pop(queued.number, None) is not None:
-            self._aside.add(queued.number, queued.record.stamp)
+            self._rejected.add(queued.number, queued.record.stamp)
 
     def acknowledged(self, acked: int) -> list[Name]:
         """Release the changes up to number ``acked``, which all storage nodes have, and return their names."""
@@ -94,11 +94,11 @@ class QueueIndex:
 
     def oldest_stamp(self) -> int:
         """Return a lower limit for the stamps of queued changes, not counting those that are held back."""
-        return min([self._aside.oldest_stamp(), *(stamp for _, stamp in self._commits)])
+        return min([self._rejected.oldest_stamp(), *(stamp for _, stamp in self._commits)])
 
     def _keep(self, number: int) -> None:
         self.names.pop(number, None)
-        self._aside.drop(number)
+        self._rejected.drop(number)
 
     def _record_commit(self, earliest: int) -> None:
         """Record the earliest stamp of the commit that ends at the current number."""

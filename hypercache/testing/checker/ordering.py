@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from hypercache.errors import UndecidedError
 from hypercache.testing.checker.histories import NEVER, Operation, Outcome
-from hypercache.testing.checker.registers import But, Effect, Model, States
+from hypercache.testing.checker.registers import AllExcept, Effect, Model, States
 
 _PLAIN: Final = object()
 """Represents all states that no operation refers to."""
@@ -75,9 +75,9 @@ class Search:
         """Whether it is known which marks can reappear."""
         self._is_plain = is_known and all(effect.needs is not States.SOME for effect in everything)
         """Whether all states without a referenced mark are equivalent."""
-        self._is_exact = self._is_plain and not any(isinstance(effect.needs, But) for effect in everything)
+        self._is_exact = self._is_plain and not any(isinstance(effect.needs, AllExcept) for effect in everything)
         """Whether such states also satisfy no operation."""
-        self._needed = {effect.needs.mark if isinstance(effect.needs, But) else effect.needs for effect in everything}
+        self._needed = {effect.needs.mark if isinstance(effect.needs, AllExcept) else effect.needs for effect in everything}
         self._idle = [self._is_exact and needs is States.EVERY and not self._is_named(leaves) for needs, leaves, _ in self._effects]
         matter = [leaves is not States.SAME and not (self._is_exact and not self._is_named(leaves)) for _, leaves, _ in effects]
         self._optional = [each for each, matters in zip(optional, matter, strict=True) if matters]

@@ -24,7 +24,7 @@ class States(Enum):
     SAME = 3
 
 
-class But(NamedTuple):
+class AllExcept(NamedTuple):
     """All states except those with a mark. A mark is a property of a state, such as its value or length."""
 
     mark: Hashable
@@ -34,7 +34,7 @@ class Effect(NamedTuple):
     """What a call implies about the states before and after it. Used to prune the search."""
 
     # The mark that the previous state must have for this result or, if the result is unknown, for the call to have an effect. EVERY
-    # or `But` for many states; SOME if unknown.
+    # or `AllExcept` for many states; SOME if unknown.
     needs: Hashable | States = States.SOME
     # The state after the call. SAME if it changes nothing; SOME if that depends on the previous state.
     leaves: Hashable | States = States.SOME
@@ -106,11 +106,11 @@ class RegisterModel:
         if name == "append" and isinstance(answer, int):
             return Effect(_Length(answer - len(call[1])), States.SOME, bool(call[1]))
         if name == "delete" and isinstance(answer, bool):
-            return Effect(But(None), None) if answer else Effect(None, States.SAME)
+            return Effect(AllExcept(None), None) if answer else Effect(None, States.SAME)
         if name == "cas" and answer is False:
-            return Effect(But(call[1]), States.SAME)
+            return Effect(AllExcept(call[1]), States.SAME)
         if name == "add" and answer is False:
-            return Effect(But(None), States.SAME)
+            return Effect(AllExcept(None), States.SAME)
         return self.unknown_effect(call) if answer is True else Effect()
 
     def unknown_effect(self, call: Call) -> Effect:

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 CLUSTER_ID: Final = 1
 EPOCH_SECONDS: Final = 1_800_000_000.0
-_LOOK_SECONDS: Final = 0.25
+_POLL_INTERVAL_SECONDS: Final = 0.25
 _ELECTION_SECONDS: Final = (0.75, 2.0)
 _WAY_SECONDS: Final = (0.001, 0.01)
-_PATIENCE_SECONDS: Final = 3.0
+_TIMEOUT_SECONDS: Final = 3.0
 _SNAPSHOT_BEHIND_COUNT: Final = 8
 
 
@@ -41,12 +41,12 @@ class Progress(msgspec.Struct, frozen=True):
     state: ProgressState = ProgressState.REPLICATE
 
 
-class Seat:
+class GroupMember:
     """One run of a node in the group. Stands in for its `Consensus`, Raft core and log."""
 
     stopped = disk_full = False
 
-    def __init__(self, log: AgreedLog, node_id: int) -> None:
+    def __init__(self, log: SimulatedLog, node_id: int) -> None:
         self.node_id = node_id
         self.applied = 0  # the last entry applied in this run
         self.take: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
@@ -95,7 +95,7 @@ class Seat:
     @property
     def progress(self) -> dict[int, Progress]:
         """Each member's position in the log."""
-        seats = self._log.seats
+        seats = self._log.members
         return {node: Progress(seats[node].applied if node in seats else 0) for node in self.configuration.members()}
 
     def term_of(self, index: int) -> int:
@@ -105,7 +105,7 @@ class Seat:
     # Driver interface
 
     def campaign(self) -> None:
-        """Do nothing: `AgreedLog` elects the leader."""
+        """Do nothing: `SimulatedLog` elects the leader."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
         """Propose an entry. Fires with its result."""
@@ -130,16 +130,16 @@ class Seat:
 
     def stop(self) -> None:
         """Leave the group."""
-        self._log.rise(self)
+        self._log.leave_group(self)
 
     def lost(self, node_id: int) -> None:
-        """Do nothing: `AgreedLog` checks reachability itself."""
+        """Do nothing: `SimulatedLog` checks reachability itself."""
 
     def hung_up(self, node_id: int) -> None:
         """Do nothing, as for `lost`."""
 
 
-class AgreedLog:
+class SimulatedLog:
     """The cluster's single, shared log."""
 
     def __init__(self, clock: HeapClock, random: random.Random, reaches: Callable[[int, int], bool]) -> None:
@@ -149,7 +149,7 @@ class AgreedLog:
         self.leader = 0  # 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
-        self.seats: dict[int, Seat] = {}  # the running members, by node id
+        self.members: dict[int, GroupMember] = {}  # the running members, by node id
         self.lagging: set[int] = set()  # nodes that receive no entries
         self.reaches = reaches  # returns whether two nodes are running and connected
         self._states = [self.machine.state]
@@ -185,19 +185,19 @@ class AgreedLog:
 
     def start(self) -> None:
         """Start the periodic election and catch-up check."""
-        self._clock.schedule(_LOOK_SECONDS, self._look)
+        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._look)
 
-    def sit(self, seat: Seat, since: int) -> None:
+    def join_group(self, seat: GroupMember, since: int) -> None:
         """Add a started node. ``since`` is the last entry on its disk; 0 for none."""
-        self.seats[seat.node_id] = seat
+        self.members[seat.node_id] = seat
         if since:
             seat.applied = since
             seat.take(self._states[since])
 
-    def rise(self, seat: Seat) -> None:
+    def leave_group(self, seat: GroupMember) -> None:
         """Remove a stopped node."""
-        if self.seats.get(seat.node_id) is seat:
-            del self.seats[seat.node_id]
+        if self.members.get(seat.node_id) is seat:
+            del self.members[seat.node_id]
             if self.leader == seat.node_id:
                 self.leader = 0
 
@@ -207,7 +207,7 @@ class AgreedLog:
 
     # Requests from members
 
-    def propose(self, seat: Seat, data: bytes) -> Deferred[bytes]:
+    def propose(self, seat: GroupMember, data: bytes) -> Deferred[bytes]:
         """Deliver a proposal to the leader, and its result back, with delays."""
         answer: Deferred[bytes] = Deferred()
         self._clock.schedule(self._way(), self._decide, seat, data, answer)
@@ -217,19 +217,19 @@ class AgreedLog:
         """Change the members after a delay."""
         self._clock.schedule(self._way(), self._change, Configuration(voters, learners=learners))
 
-    def read(self, seat: Seat) -> Deferred[None]:
+    def read(self, seat: GroupMember) -> Deferred[None]:
         """Confirm that a node reaches the leader and has applied all entries."""
         read: Deferred[None] = Deferred()
         self._clock.schedule(self._way(), self._confirm, seat, read)
         return read
 
-    def _decide(self, seat: Seat, data: bytes, answer: Deferred[bytes]) -> None:
+    def _decide(self, seat: GroupMember, data: bytes, answer: Deferred[bytes]) -> None:
         if not (self.leader and self.reaches(seat.node_id, self.leader) and self._holds(self.leader)):
             self._clock.schedule(self._way(), _refuse, seat, self, answer, NotLeaderError(0))
             return
         if not self.machine.knows(seat.node_id):
             # Members propose on behalf of joining nodes. Proposals of removed nodes are ignored.
-            self._clock.schedule(_PATIENCE_SECONDS, _refuse, seat, self, answer, OutcomeUnknownError("no answer"))
+            self._clock.schedule(_TIMEOUT_SECONDS, _refuse, seat, self, answer, OutcomeUnknownError("no answer"))
             return
         reply = self._append_encoded(split_entry(data)[3])
         self._clock.schedule(self._way(), _answer, seat, self, answer, reply)
@@ -238,7 +238,7 @@ class AgreedLog:
         if self.leader and self._holds(self.leader):
             self._configure(configuration)
 
-    def _confirm(self, seat: Seat, read: Deferred[None]) -> None:
+    def _confirm(self, seat: GroupMember, read: Deferred[None]) -> None:
         if seat.leader and self._holds(seat.leader) and (seat.leads or seat.applied == self.last):
             read.callback(None)
         else:
@@ -266,24 +266,24 @@ class AgreedLog:
     def _note(self) -> None:
         self.terms.append(self.term)
         self._states.append(self.state)
-        for node in list(self.seats):
+        for node in list(self.members):
             self._push(node)
 
     def _push(self, node: int) -> None:
         """Send a member its missing entries."""
-        seat = self.seats[node]
+        seat = self.members[node]
         if seat.applied == self.last or node in self.lagging or not (self.leader and self.reaches(self.leader, node)):
             return
         if self.state.in_group(node):
             self._clock.schedule(self._way() if node != self.leader else 0.0, self._arrive, seat, self.last)
 
-    def _arrive(self, seat: Seat, upto: int) -> None:
-        if self.seats.get(seat.node_id) is not seat or not self.reaches(seat.node_id, seat.node_id):
+    def _arrive(self, seat: GroupMember, upto: int) -> None:
+        if self.members.get(seat.node_id) is not seat or not self.reaches(seat.node_id, seat.node_id):
             return
         if upto - seat.applied > _SNAPSHOT_BEHIND_COUNT and self._random.random() < 0.5:
             # Simulate a snapshot by skipping to the last entry.
             seat.applied = upto - 1
-        while seat.applied < upto and self.seats.get(seat.node_id) is seat:
+        while seat.applied < upto and self.members.get(seat.node_id) is seat:
             seat.applied += 1
             seat.take(self._states[seat.applied])
         seat.changed()
@@ -295,17 +295,17 @@ class AgreedLog:
             self.leader = 0
         if self.leader:
             self._vacant_since = None
-            for node in list(self.seats):
+            for node in list(self.members):
                 self._push(node)
         else:
             self._elect()
-        self._clock.schedule(_LOOK_SECONDS, self._look)
+        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._look)
 
     def _elect(self) -> None:
         now = self._clock.seconds()
         if self._vacant_since is None:
             self._vacant_since, self._patience = now, self._random.uniform(*_ELECTION_SECONDS)
-        able = [node for node in self.configuration.voters if node in self.seats and self._holds(node)]
+        able = [node for node in self.configuration.voters if node in self.members and self._holds(node)]
         if able and now - self._vacant_since >= self._patience:
             self.leader = self._random.choice(able)
             self.term += 1
@@ -314,18 +314,18 @@ class AgreedLog:
 
     def _holds(self, node: int) -> bool:
         voters = self.configuration.voters
-        heard = sum(voter in self.seats and self.reaches(node, voter) for voter in voters)
-        return node in self.seats and node in voters and heard > len(voters) // 2
+        heard = sum(voter in self.members and self.reaches(node, voter) for voter in voters)
+        return node in self.members and node in voters and heard > len(voters) // 2
 
     def _way(self) -> float:
         return self._random.uniform(*_WAY_SECONDS)
 
 
-def _answer(seat: Seat, log: AgreedLog, answer: Deferred[bytes], reply: bytes) -> None:
-    if log.seats.get(seat.node_id) is seat:
+def _answer(seat: GroupMember, log: SimulatedLog, answer: Deferred[bytes], reply: bytes) -> None:
+    if log.members.get(seat.node_id) is seat:
         answer.callback(reply)
 
 
-def _refuse(seat: Seat, log: AgreedLog, answer: Deferred[bytes], reason: Exception) -> None:
-    if log.seats.get(seat.node_id) is seat:
+def _refuse(seat: GroupMember, log: SimulatedLog, answer: Deferred[bytes], reason: Exception) -> None:
+    if log.members.get(seat.node_id) is seat:
         answer.errback(reason)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     Taker = Callable[[Any], None]
 
-_PATIENCE_SECONDS: Final = 8.0
+_TIMEOUT_SECONDS: Final = 8.0
 _SCAN_COUNT: Final = b"1000"
 _REFUSED_SECONDS: Final = 0.1
 
@@ -100,7 +100,7 @@ class ClusterLoad:
         assert host.node is not None
         connection = host.node.client(end)
         host.hand(connection.ask, *command)
-        world.clock.schedule(_PATIENCE_SECONDS, end, None, "no reply")
+        world.clock.schedule(_TIMEOUT_SECONDS, end, None, "no reply")
 
     def _later(self, call: Callable[[], None], times: float = 1.0) -> None:
         self._world.clock.schedule(self._world.random.expovariate(1 / self._scenario.think) * times, self._go_on, call)

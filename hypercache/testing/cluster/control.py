@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster_state.machine import ControlMachine
-from hypercache.testing.cluster.agreed import AgreedLog, Seat
+from hypercache.testing.cluster.agreed import GroupMember, SimulatedLog
 
 if TYPE_CHECKING:
     import random
@@ -24,13 +24,13 @@ class _Machine:
 
 
 class SimulatedControl(ControlPlane):
-    """A `ControlPlane` on an `AgreedLog`."""
+    """A `ControlPlane` on an `SimulatedLog`."""
 
     def __init__(
         self,
         settings: Settings,
         identity: Any,
-        log: AgreedLog,
+        log: SimulatedLog,
         *,
         clock: Any,
         rng: random.Random,
@@ -38,7 +38,7 @@ class SimulatedControl(ControlPlane):
         since: int,
     ) -> None:
         self._log = log
-        self._seat = Seat(log, identity.node_id)
+        self._seat = GroupMember(log, identity.node_id)
         self._agreed_on = agreed
         self._since = since  # the last entry on its disk; 0 for none
         machine: Any = _Machine()
@@ -55,7 +55,7 @@ class SimulatedControl(ControlPlane):
 
     def _open_group(self) -> Any:
         self._seat.take = self._take
-        self._log.sit(self._seat, self._since)
+        self._log.join_group(self._seat, self._since)
         return self._seat
 
     def _take(self, state: ControlState) -> None:

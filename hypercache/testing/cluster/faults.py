@@ -8,7 +8,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Command, SetMemberState, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState
-from hypercache.testing.sim.fault_scheduler import Strikes
+from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
     from hypercache.testing.cluster.host import Host
@@ -60,16 +60,16 @@ class ClusterNemesis:
         self._faults = faults
         self._random = world.random
         kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in CLUSTER_FAULT_KINDS}
-        self._strikes = Strikes(world.clock, world.random, kinds, self._pause, world.trace)
+        self._scheduler = FaultScheduler(world.clock, world.random, kinds, self._pause, world.trace)
 
     def start(self) -> None:
         """Start injecting faults."""
-        self._strikes.start()
+        self._scheduler.start()
 
     def stop(self) -> None:
         """Stop injecting faults and repair all of them."""
         world = self._world
-        self._strikes.stop()
+        self._scheduler.stop()
         world.trace("all faults are repaired")
         world.wires.heal()
         world.wires.jitter = 0.001
@@ -97,13 +97,13 @@ class ClusterNemesis:
         victim = self._victim()
         if victim is not None:
             self._kill(victim)
-            self._strikes.after(self._random.choice((0.05, self._late())), self._restart, victim)
+            self._scheduler.after(self._random.choice((0.05, self._late())), self._restart, victim)
 
     def _doom(self) -> None:
         victim = self._victim()
         if victim is not None and sum(host.is_running for host in self._world.hosts.values()) > _NODES_MIN + 1:
             self._kill(victim)
-            self._strikes.after(
+            self._scheduler.after(
                 self._world.settings.raft.out_after * self._random.uniform(*self._faults.away), self._restart, victim
             )
 
@@ -128,7 +128,7 @@ class ClusterNemesis:
         if victim is not None:
             self._world.trace(f"node {victim.number} sleeps for {seconds:.3f} s")
             victim.sleep()
-            self._strikes.after(seconds, victim.wake)
+            self._scheduler.after(seconds, victim.wake)
 
     # Network
 
@@ -149,7 +149,7 @@ class ClusterNemesis:
         duration = self._late()
         self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {duration:.3f} s")
         wires = self._world.wires
-        self._strikes.after(duration, wires.mend, wires.separate(some, others, one_way=one_way))
+        self._scheduler.after(duration, wires.mend, wires.separate(some, others, one_way=one_way))
 
     def _reset(self) -> None:
         one, other = self._random.sample(list(self._world.hosts), 2)
@@ -158,7 +158,7 @@ class ClusterNemesis:
 
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))
-        self._strikes.after(self._late(), self._hurry)
+        self._scheduler.after(self._late(), self._hurry)
 
     def _hurry(self) -> None:
         self._world.wires.jitter = 0.001
@@ -206,7 +206,7 @@ class ClusterNemesis:
             duration = self._random.uniform(0.05, 1.5)
             self._world.trace(f"node {victim.number} hears nothing of the log for {duration:.3f} s")
             self._world.log.lagging.add(victim.number)
-            self._strikes.after(duration, self._world.log.lagging.discard, victim.number)
+            self._scheduler.after(duration, self._world.log.lagging.discard, victim.number)
 
     def _depose(self) -> None:
         self._world.log.depose()

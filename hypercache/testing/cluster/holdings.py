@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 STORE = "default"
 
 
-class Held(msgspec.Struct, frozen=True, gc=False):
+class Version(msgspec.Struct, frozen=True, gc=False):
     """A node's version of a key."""
 
     stamp: int  # of the record or the tombstone
@@ -30,16 +30,16 @@ class Held(msgspec.Struct, frozen=True, gc=False):
     deadline: int = 0  # Unix milliseconds; 0 for none
 
 
-NOTHING = Held(0)
+NOTHING = Version(0)
 
 
-class Holdings:
+class ObservedData:
     """The observed versions of some keys, per node and run."""
 
     def __init__(self, world: World, keys: Iterable[bytes]) -> None:
         self._world = world
         self._keys = [(key, slot_of(key)) for key in keys]
-        self._seen: dict[tuple[int, int], dict[bytes, Held]] = {}
+        self._seen: dict[tuple[int, int], dict[bytes, Version]] = {}
         # By key, the latest write that all replicas had, and those replicas.
         self._replicated: dict[bytes, tuple[int, frozenset[tuple[int, int]]]] = {}
 
@@ -68,23 +68,23 @@ class Holdings:
         hosts = [(world.hosts[node], life) for node, life in witnesses if node in holders]
         return number if any(host.alive and host.lives == life for host, life in hosts) else 0
 
-    def owed(self) -> dict[bytes, Held]:
+    def expected_versions(self) -> dict[bytes, Version]:
         """Return the latest version of each key observed on a node that has not died since."""
-        found: dict[bytes, Held] = {}
+        found: dict[bytes, Version] = {}
         for host in self._world.hosts.values():
             if host.alive:
                 _take_later(found, self._seen.get((host.number, host.lives), {}))
         return found
 
-    def held_at(self, host: Host, key: bytes) -> Held:
+    def held_at(self, host: Host, key: bytes) -> Version:
         """Return a node's version of a key."""
         store = store_of(host)
         if store is None:
             return NOTHING
         record = store.record(key)
         if record is not None:
-            return Held(record.stamp, record.value, record.deadline)
-        return Held(max(store.tombstone(key), store.slot_floor(slot_of(key))))
+            return Version(record.stamp, record.value, record.deadline)
+        return Version(max(store.tombstone(key), store.slot_floor(slot_of(key))))
 
     def _look_at(self, host: Host) -> None:
         seen = self._seen.setdefault((host.number, host.lives), {})
@@ -112,7 +112,7 @@ def store_of(host: Host) -> Store | None:
     return host.node.keyspace.by_name(STORE) if host.node is not None else None
 
 
-def _take_later(known: dict[bytes, Held], others: dict[bytes, Held]) -> None:
+def _take_later(known: dict[bytes, Version], others: dict[bytes, Version]) -> None:
     for key, held in others.items():
         if held.stamp > known.get(key, NOTHING).stamp:
             known[key] = held

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _UNCERTAIN_COUNT: Final = 3
 
 
-class KnownIdentity(msgspec.Struct):
+class MemoryIdentity(msgspec.Struct):
     """In-memory stand-in for `hypercache.persistence.identity.Identity`."""
 
     node_id: int
@@ -44,7 +44,7 @@ class KnownIdentity(msgspec.Struct):
         self.clustered = True
 
 
-class Kept(msgspec.Struct):
+class DiskContents(msgspec.Struct):
     """A store's contents on disk: records (value, deadline, stamp), tombstones and the floor."""
 
     records: dict[bytes, tuple[bytes, int, int]]
@@ -59,7 +59,7 @@ class Host:
         self.number = number
         self.ahead = ahead  # clock offset from the true time, in seconds
         self.address = f"10.0.0.{number}:7379"
-        self.identity = KnownIdentity(number)
+        self.identity = MemoryIdentity(number)
         if member:
             self.identity.adopt_cluster(CLUSTER_ID, joined=True)
         self.node: SimulatedNode | None = None  # None while it is down
@@ -70,7 +70,7 @@ class Host:
         self._world = world
         self._waiting: list[tuple[int, Callable[..., None], tuple[Any, ...]]] = []
         self._clock: NodeClock | None = None
-        self._disk: dict[str, Kept] | None = None
+        self._disk: dict[str, DiskContents] | None = None
 
     @property
     def alive(self) -> bool:
@@ -157,11 +157,11 @@ class Host:
         return self.node.peering.peers.buildProtocol(None) if self.node is not None else None
 
 
-def _kept(store: Store) -> Kept:
+def _kept(store: Store) -> DiskContents:
     records = {}
     for slot in store.slots_in_use():
         for key in store.keys_in_slot(slot, 1 << 30):
             record = store.record(key)
             if record is not None:
                 records[key] = (record.value, record.deadline, record.stamp)
-    return Kept(records, dict(store.buried()), store.floor)
+    return DiskContents(records, dict(store.buried()), store.floor)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.testing.cluster.host import Host, Kept
+    from hypercache.testing.cluster.host import DiskContents, Host
     from hypercache.testing.cluster.world import World
     from hypercache.testing.sim.clock import NodeClock
 
@@ -80,7 +80,7 @@ class SimulatedNode:
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
         control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
-        control.left = lambda: host.hand(world.let_go, host)
+        control.left = lambda: host.hand(world.shut_down_removed, host)
         applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
         self.peering = Peering(
@@ -119,7 +119,7 @@ class SimulatedNode:
         """Return its time in Unix milliseconds."""
         return int(self._host.wall() * 1000)
 
-    def fill(self, disk: Mapping[str, Kept]) -> None:
+    def fill(self, disk: Mapping[str, DiskContents]) -> None:
         """Load the records from its disk."""
         for name, kept in disk.items():
             store = self.keyspace.by_name(name, create=True)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.cluster_state.state import MemberState
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import ClusterNemesis
-from hypercache.testing.cluster.holdings import Held, Holdings, store_of
+from hypercache.testing.cluster.holdings import ObservedData, Version, store_of
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
@@ -28,7 +28,7 @@ QUIET_SECONDS: Final = 30.0
 """Time after the repair of all faults within which the replicas must converge."""
 
 _MOVING_SECONDS: Final = 60.0
-_LOOK_SECONDS: Final = 1.0
+_POLL_INTERVAL_SECONDS: Final = 1.0
 _ANSWER_SECONDS: Final = 10.0
 
 
@@ -61,7 +61,7 @@ class _Run:
             host.ahead = world.random.uniform(-1, 1) * scenario.skew
         self.load = ClusterLoad(world, scenario, self._break, lambda key: self._holdings.replicated(key))
         self._nemesis = ClusterNemesis(world, scenario.faults)
-        self._holdings = Holdings(world, [key.name for key in self.load.keys])
+        self._holdings = ObservedData(world, [key.name for key in self.load.keys])
         self._broken = ""
 
     def play(self, seconds: float) -> None:
@@ -69,7 +69,7 @@ class _Run:
         world = self.world
         world.start()
         # Let all nodes connect and see each other in sync.
-        world.clock.advance(_LOOK_SECONDS)
+        world.clock.advance(_POLL_INTERVAL_SECONDS)
         self.load.start()
         self._nemesis.start()
         self._pass(seconds)
@@ -88,7 +88,7 @@ class _Run:
         """Advance time, observing the nodes' data meanwhile."""
         end = self.world.clock.seconds() + seconds
         while self.world.clock.seconds() < end:
-            self.world.clock.advance(min(_LOOK_SECONDS, end - self.world.clock.seconds()))
+            self.world.clock.advance(min(_POLL_INTERVAL_SECONDS, end - self.world.clock.seconds()))
             self._holdings.look()
             if self._broken:
                 raise InvariantError(self._broken)
@@ -99,7 +99,7 @@ class _Run:
         while reason := condition():
             if self.world.clock.seconds() >= end:
                 raise InvariantError(f"{seconds:g} s after all faults were repaired, {what}: {reason}")
-            self._pass(_LOOK_SECONDS)
+            self._pass(_POLL_INTERVAL_SECONDS)
 
     def _is_settled(self) -> str:
         """Describe what is unsettled in the membership or the ring, or return an empty string."""
@@ -139,17 +139,17 @@ class _Run:
 
     def _hold_against_what_was_seen(self) -> None:
         """Check that no observed version is lost and no deleted key is back."""
-        for key, expected in self._holdings.owed().items():
+        for key, expected in self._holdings.expected_versions().items():
             held = self._latest(key)
             if held.stamp >= expected.stamp or (held.value is None and (expected.value is None or self._has_expired(expected))):
                 continue
             lost = "is back" if expected.value is None else "is lost"
             raise InvariantError(f"{key!r} {lost}: {expected} was held by a node that never died, and {held} is there")
 
-    def _latest(self, key: bytes) -> Held:
+    def _latest(self, key: bytes) -> Version:
         return max((self._holdings.held_at(host, key) for host in self._hosts()), key=lambda held: held.stamp)
 
-    def _has_expired(self, held: Held) -> bool:
+    def _has_expired(self, held: Version) -> bool:
         now = max(host.wall() for host in self._hosts())
         return 0 < held.deadline <= now * 1000
 

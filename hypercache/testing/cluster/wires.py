@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from hypercache.testing.sim.partitions import Ways
+from hypercache.testing.sim.partitions import Partitions
 
 if TYPE_CHECKING:
     import random
@@ -29,10 +29,10 @@ _RESENT_SECONDS: Final = 0.3
 _PORT: Final = 7379
 
 
-class End:
+class ConnectionEnd:
     """One end of a connection, used as a link's transport."""
 
-    other: End
+    other: ConnectionEnd
 
     def __init__(self, wires: Wires, host: Host, peer: Host) -> None:
         self.host = host
@@ -104,7 +104,7 @@ class End:
             self.open = False
             self._wires.carry(self, None)
 
-    def found_way(self) -> None:
+    def retransmit(self) -> None:
         """Retransmit the data that a partition blocked."""
         held, self._held = self._held, deque()
         for data in held:
@@ -160,7 +160,7 @@ class End:
             self.protocol.connectionLost(_failure(reason))
 
 
-class Wires(Ways):
+class Wires(Partitions):
     """The simulated network and all its connections."""
 
     def __init__(self, clock: HeapClock, random: random.Random) -> None:
@@ -168,11 +168,11 @@ class Wires(Ways):
         self.delay = 0.0005  # minimum latency in seconds
         self.jitter = 0.001  # maximum additional latency in seconds
         self.carried = 0  # number of segments sent
-        self.ends: dict[End, None] = {}  # all open ends
+        self.ends: dict[ConnectionEnd, None] = {}  # all open ends
         self._clock = clock  # the true time
         self._random = random  # source of delays
 
-    def carry(self, end: End, data: bytes | None, more: float = 0.0) -> None:
+    def carry(self, end: ConnectionEnd, data: bytes | None, more: float = 0.0) -> None:
         """Schedule the delivery of data to the other end. None means end of stream, and is dropped during a partition."""
         if data is None and self.is_cut(end.host.number, end.peer.number):
             return
@@ -203,14 +203,14 @@ class Wires(Ways):
         self.cut.clear()
         self._find_ways()
 
-    def ended(self, end: End) -> None:
+    def ended(self, end: ConnectionEnd) -> None:
         """Unregister a closed end."""
         self.ends.pop(end, None)
 
     def _find_ways(self) -> None:
         for end in list(self.ends):
             if not self.is_cut(end.host.number, end.peer.number):
-                end.found_way()
+                end.retransmit()
 
     def _connect(self, caller: Host, called: Host, factory: Any, connected: Deferred[Any], life: int) -> None:
         if connected.called or caller.lives != life or not caller.alive:
@@ -223,7 +223,7 @@ class Wires(Ways):
         if protocol is None:
             self._clock.schedule(0.0, _fail, caller, life, connected, error.ConnectionRefusedError())  # type: ignore[no-untyped-call]
             return
-        near, far = End(self, caller, called), End(self, called, caller)
+        near, far = ConnectionEnd(self, caller, called), ConnectionEnd(self, called, caller)
         near.other, far.other = far, near
         self.ends |= {near: None, far: None}
         near.protocol, far.protocol = factory.buildProtocol(None), protocol

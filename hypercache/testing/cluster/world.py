@@ -13,7 +13,7 @@ from hypercache.cluster_state.commands import AddMember
 from hypercache.cluster_state.state import NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.ring import SlotTable
-from hypercache.testing.cluster.agreed import AgreedLog
+from hypercache.testing.cluster.agreed import SimulatedLog
 from hypercache.testing.cluster.host import Host
 from hypercache.testing.cluster.wires import Wires
 from hypercache.testing.sim.clock import HeapClock
@@ -35,7 +35,7 @@ class World:
         self.clock = HeapClock(1000.0)  # the true time
         self.settings = load_settings(overrides=overrides)
         self.wires = Wires(self.clock, self.random)
-        self.log = AgreedLog(self.clock, self.random, self._reaches)
+        self.log = SimulatedLog(self.clock, self.random, self._reaches)
         self.leaving: set[int] = set()
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines, by the ids of their nodes.
@@ -81,7 +81,7 @@ class World:
             self._table_of, self._table = ring, SlotTable.of(ring, state.longest_list(), state.placement)
         return self._table
 
-    def let_go(self, host: Host) -> None:
+    def shut_down_removed(self, host: Host) -> None:
         """Shut down a removed node gracefully."""
         self.trace(f"node {host.number} has left")
         host.left = True

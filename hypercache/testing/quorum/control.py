@@ -65,7 +65,7 @@ class Entries(msgspec.Struct, frozen=True, gc=False):
     upto: int
 
 
-class Lists(SlotTable):
+class ExplicitTable(SlotTable):
     """A slot table with explicit replica lists instead of a ring. Slots without keys have none."""
 
     __slots__ = ()
@@ -87,8 +87,8 @@ class Committed(msgspec.Struct, frozen=True):
     """The control plane as of one entry."""
 
     state: ControlState  # the state that nodes see; each entry is a new ring version
-    table: Lists  # the replicas of each slot
-    pending: Lists | None  # the target table of the running plan
+    table: ExplicitTable  # the replicas of each slot
+    pending: ExplicitTable | None  # the target table of the running plan
     plan: int  # the entry that began the plan; 0 for none
     acting: Mapping[int, Acting]  # each slot's primary, replicas and epoch
     when_ms: int  # commit time in Unix milliseconds
@@ -164,7 +164,7 @@ class Control:
 
     def __init__(self, world: World, lists: Mapping[int, tuple[int, ...]], nodes: tuple[int, ...]) -> None:
         self._world = world
-        self.log = [Committed(ControlState(replicas=max(map(len, lists.values()))), Lists(lists), None, 0, {}, EPOCH_MS)]
+        self.log = [Committed(ControlState(replicas=max(map(len, lists.values()))), ExplicitTable(lists), None, 0, {}, EPOCH_MS)]
         self.misled: frozenset[int] = frozenset()  # nodes that still follow a deposed leader
         self._leader = self._former = Leader(self, world)
         self._ready: dict[int, ReadyFor] = {}
@@ -189,7 +189,7 @@ class Control:
         self._leader = Leader(self, self._world)
         self.misled = misled
 
-    def enlighten(self) -> None:
+    def end_deposed_leader(self) -> None:
         """Make all nodes follow the current leader."""
         self.misled = frozenset()
 
@@ -218,7 +218,7 @@ class Control:
             self._ready[node] = message
             self._end_plan()
 
-    def shun(self, node: int) -> None:
+    def mark_down(self, node: int) -> None:
         """Mark a node as down, even if it is not. It is marked up again once it is heard from."""
         member = self.state.members[node]
         if member.lives:
@@ -234,7 +234,7 @@ class Control:
         """Start a plan with new replica lists for some slots."""
         state = self.state
         if not state.plan:
-            self._commit(planned=Lists({slot: acting.active for slot, acting in state.acting.items()} | dict(lists)))
+            self._commit(planned=ExplicitTable({slot: acting.active for slot, acting in state.acting.items()} | dict(lists)))
 
     def abort(self) -> None:
         """Abort the running plan, if any."""
@@ -253,7 +253,12 @@ class Control:
     # The log
 
     def _commit(
-        self, *changed: Member, planned: Lists | None = None, active: bool = False, given_up: bool = False, anew: bool = False
+        self,
+        *changed: Member,
+        planned: ExplicitTable | None = None,
+        active: bool = False,
+        given_up: bool = False,
+        anew: bool = False,
     ) -> None:
         before = self.state
         index = before.index + 1
@@ -300,10 +305,10 @@ class Control:
             if world.hears_control(number) and number not in self.misled:
                 self._silent.pop(number, None)
                 member = self.state.members[number]
-                if not member.lives and number not in world.shunned and node.boot == member.boot:
+                if not member.lives and number not in world.marked_down and node.boot == member.boot:
                     self._commit(replace(member, state=MemberState.UP))
             elif now - self._silent.setdefault(number, now) > _SILENCE_SECONDS and world.random.random() < _DOWN_CHANCE:
-                self.shun(number)
+                self.mark_down(number)
             self._push(number)
         world.clock.schedule(_PUSH_SECONDS, self._look)
 

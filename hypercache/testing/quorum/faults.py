@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.testing.quorum.control import CONTROL
-from hypercache.testing.quorum.scenarios import STORY_KINDS, Stories
-from hypercache.testing.sim.fault_scheduler import Strikes
+from hypercache.testing.quorum.scenarios import SCRIPTED_KINDS, FaultScripts
+from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
     from hypercache.testing.quorum.node import DataNode
@@ -27,7 +27,7 @@ DATA_FAULT_KINDS: Final = (
     "jump",
     "blackout",
     "empty",
-    *STORY_KINDS,
+    *SCRIPTED_KINDS,
 )
 _LATE_SECONDS: Final = ((0.1, 3.0), (2.0, 5.0), (4.0, 9.0))
 
@@ -48,7 +48,7 @@ class DataFaults(msgspec.Struct, frozen=True, kw_only=True):
     jump: float = 0.5  # a wall clock jumps
     blackout: float = 0.5  # several or all nodes lose power at once; their disks survive
     empty: float = 0.5  # a client empties the store
-    # `usurp`, `relay`, `flap`, `handover`, `renew`: scripted sequences of faults (`Stories`).
+    # `usurp`, `relay`, `flap`, `handover`, `renew`: scripted sequences of faults (`FaultScripts`).
     usurp: float = 0.5
     relay: float = 0.5
     flap: float = 0.5
@@ -72,30 +72,30 @@ class DataNemesis:
         self._faults = faults
         self._replicas = replicas
         self._random = world.random
-        stories = Stories(world, replicas)
+        stories = FaultScripts(world, replicas)
         kinds = {
-            getattr(stories, kind) if kind in STORY_KINDS else getattr(self, f"_{kind}"): getattr(faults, kind)
+            getattr(stories, kind) if kind in SCRIPTED_KINDS else getattr(self, f"_{kind}"): getattr(faults, kind)
             for kind in DATA_FAULT_KINDS
         }
-        self._strikes = Strikes(world.clock, world.random, kinds, self._wait, world.trace)
-        self._end = self._strikes.after
+        self._scheduler = FaultScheduler(world.clock, world.random, kinds, self._wait, world.trace)
+        self._end = self._scheduler.after
         world.naps, world.cuts, world.outage = faults.naps, faults.cuts, self._blackout
         network = world.network
         network.loss, network.doubling, network.stray = faults.loss, faults.doubling, faults.stray
 
     def start(self) -> None:
         """Start injecting faults."""
-        self._strikes.start()
+        self._scheduler.start()
 
     def stop(self) -> None:
         """Stop injecting faults and repair all of them."""
-        self._strikes.stop()
+        self._scheduler.stop()
         world = self._world
-        world.calm = True
+        world.faults_stopped = True
         world.network.heal()
-        world.shunned.clear()
+        world.marked_down.clear()
         world.lagging.clear()
-        world.control.enlighten()
+        world.control.end_deposed_leader()
         for node in world.nodes.values():
             if not node.alive:
                 node.start()
@@ -183,15 +183,15 @@ class DataNemesis:
             others = [other for other in world.nodes if other != node.id]
             self._end(duration, world.network.mend, world.network.separate([node.id], others))
         if self._random.random() < 0.5:
-            world.shunned.add(node.id)
-            world.control.shun(node.id)
-            self._end(duration, world.shunned.discard, node.id)
+            world.marked_down.add(node.id)
+            world.control.mark_down(node.id)
+            self._end(duration, world.marked_down.discard, node.id)
 
     def _shun(self) -> None:
         world, node = self._world, self._victim()
-        world.shunned.add(node.id)
-        world.control.shun(node.id)
-        self._end(self._late(), world.shunned.discard, node.id)
+        world.marked_down.add(node.id)
+        world.control.mark_down(node.id)
+        self._end(self._late(), world.marked_down.discard, node.id)
 
     def _plan(self) -> None:
         world, random = self._world, self._random
@@ -221,7 +221,7 @@ class DataNemesis:
         misled = {node for node in world.nodes if self._random.random() < 0.3} | {self._victim().id}
         world.control.depose(frozenset(misled))
         duration = self._late()
-        self._end(duration, world.control.enlighten)
+        self._end(duration, world.control.end_deposed_leader)
         if self._random.random() < 0.6:
             # Put the old leader's followers on one side of a partition.
             others = [node for node in world.nodes if node not in misled]

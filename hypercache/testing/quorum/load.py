@@ -135,7 +135,7 @@ class DataLoad:
     def _answer(self, number: int, wrote: bool, result: object, error: str | None) -> None:
         world = self._world
         world.clock.schedule(self._way(), self._told, number, result, error)
-        if wrote and error is None and world.cuts and not world.calm and world.random.random() < world.cuts:
+        if wrote and error is None and world.cuts and not world.faults_stopped and world.random.random() < world.cuts:
             world.clock.schedule(0.0, world.outage)
 
     def _told(self, number: int, result: object, error: str | None) -> None:

@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from hypercache.testing.checker.histories import Call
     from hypercache.testing.quorum.world import Envelope, World
 
-_LOOK_SECONDS: Final = 0.25
+_POLL_INTERVAL_SECONDS: Final = 0.25
 _SILENCE_SECONDS: Final = 1.0
-_PATIENCE_SECONDS: Final = (1.0, 2.5)
+_TIMEOUT_SECONDS: Final = (1.0, 2.5)
 _RATE_ERROR: Final = 0.04
 _SKEW_MS: Final = 10_000
 _TABLE: Final = built_in_commands()
@@ -72,7 +72,7 @@ class DataLink:
         self._world.send(self._node.id, self._to, message)
 
     @property
-    def is_asking(self) -> bool:
+    def has_pending_request(self) -> bool:
         """Whether any request is pending."""
         return bool(self._asked)
 
@@ -135,7 +135,7 @@ class DataNode(Sink):
             self._ring,
             link_to=self.links.get,
             clock=clock,
-            timeout=rng.choice(_PATIENCE_SECONDS),
+            timeout=rng.choice(_TIMEOUT_SECONDS),
         )
         self.quorum.keeping = own.disk
         self.quorum.opened = lambda: self.keyspace.own_slots(self._owned)
@@ -157,7 +157,7 @@ class DataNode(Sink):
         self._apply(log[0 if founding else self.applied + 1 : 3 if founding else self.applied + 2])
         if founding:
             self.disk.settle()
-        self.clock.callLater(self._random.random() * _LOOK_SECONDS, self._look)
+        self.clock.callLater(self._random.random() * _POLL_INTERVAL_SECONDS, self._look)
 
     def die(self, *, durable: bool, stale: bool) -> None:
         """Crash the node.
@@ -196,9 +196,9 @@ class DataNode(Sink):
         return self.alive and not self.asleep
 
     @property
-    def is_asking(self) -> bool:
+    def has_pending_request(self) -> bool:
         """Whether a lease request is pending."""
-        return self.alive and self.links[CONTROL].is_asking
+        return self.alive and self.links[CONTROL].has_pending_request
 
     def wall_ms(self) -> int:
         """Return its wall clock time in Unix milliseconds."""
@@ -252,7 +252,7 @@ class DataNode(Sink):
 
     def _look(self) -> None:
         """Maintain the links, and report this node's state to the control plane (`hypercache.cluster.reconciler`)."""
-        self.clock.callLater(_LOOK_SECONDS, self._look)
+        self.clock.callLater(_POLL_INTERVAL_SECONDS, self._look)
         world, quorum = self._world, self.quorum
         for other, node in world.nodes.items():
             link = self.links.get(other)
@@ -291,7 +291,7 @@ class DataNode(Sink):
             link = self.links.get(sender)
             if link is not None and link.boot == envelope.boot:
                 link.answered(envelope.number, message)
-        elif self._world.pace and not self._world.calm and isinstance(message, QuorumPull) and message.kind == LEVEL_PULL:
+        elif self._world.pace and not self._world.faults_stopped and isinstance(message, QuorumPull) and message.kind == LEVEL_PULL:
             # Simulate waiting in line after other nodes' transfers.
             self.clock.callLater(self._random.random() * self._world.pace, self._answer, sender, envelope)
         else:

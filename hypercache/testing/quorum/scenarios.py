@@ -11,12 +11,12 @@ if TYPE_CHECKING:
 
     from hypercache.testing.quorum.world import World
 
-STORY_KINDS: Final = ("usurp", "relay", "flap", "handover", "renew")
+SCRIPTED_KINDS: Final = ("usurp", "relay", "flap", "handover", "renew")
 _POLL_SECONDS: Final = 0.05
-_PATIENCE_SECONDS: Final = 9.0
+_TIMEOUT_SECONDS: Final = 9.0
 
 
-class Stories:
+class FaultScripts:
     """Runs scripted fault sequences in a world."""
 
     def __init__(self, world: World, replicas: int) -> None:
@@ -42,23 +42,23 @@ class Stories:
         if variant in ("lag", "deaf", "mate"):
             # The old primary keeps requesting leases.
             world.lagging.update((old, mate) if variant == "mate" else (old,))
-            world.shunned.add(old)
-            world.control.shun(old)
+            world.marked_down.add(old)
+            world.control.mark_down(old)
         elif variant == "lead" and not world.control.misled:
             world.control.depose(frozenset((old,)))
         elif variant == "sleep":
             # Its lease request is granted while it is paused, and it misses the later log entries.
             world.lagging.add(old)
-            self._when(lambda: node.is_asking, 0.0, node.sleep, node.sleep)
+            self._when(lambda: node.has_pending_request, 0.0, node.sleep, node.sleep)
         else:
             pairs += world.network.separate([old], [CONTROL])
 
         def end() -> None:
             world.network.mend(pairs)
             world.lagging.difference_update((old, mate))
-            world.shunned.discard(old)
+            world.marked_down.discard(old)
             if variant == "lead":
-                world.control.enlighten()
+                world.control.end_deposed_leader()
 
         def wake() -> None:
             node.wake()
@@ -104,7 +104,7 @@ class Stories:
         pairs = world.network.separate([old], others)
 
         def turn() -> None:
-            world.control.shun(old)
+            world.control.mark_down(old)
             self._after(0.5, lambda: world.network.mend(pairs))
             self._when(serves, random.uniform(0.1, 1.0), lose, lambda: None)
 
@@ -203,7 +203,7 @@ class Stories:
 
     def _when(self, condition: Callable[[], bool], delay: float, then: Callable[[], None], otherwise: Callable[[], None]) -> None:
         """Call ``then`` ``delay`` seconds after a condition becomes true, or ``otherwise`` on a timeout."""
-        deadline = self._world.clock.seconds() + _PATIENCE_SECONDS
+        deadline = self._world.clock.seconds() + _TIMEOUT_SECONDS
 
         def poll() -> None:
             if condition():
@@ -217,7 +217,7 @@ class Stories:
 
     def _after(self, delay: float, call: Callable[[], None]) -> None:
         def happen() -> None:
-            if not self._world.calm:
+            if not self._world.faults_stopped:
                 call()
 
         self._world.clock.schedule(delay, happen)

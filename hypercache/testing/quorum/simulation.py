@@ -23,7 +23,7 @@ from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.raft.simulation import Outcome, Trace, reported
 
 DATAPLANE_SECONDS: Final = 24.0
-_CALM_SECONDS: Final = 12.0
+_RECOVERY_SECONDS: Final = 12.0
 _STEP_SECONDS: Final = 0.5
 
 
@@ -189,7 +189,7 @@ def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) ->
     world.clock.advance(seconds)
     nemesis.stop()
     load.stop()
-    for _ in range(int(_CALM_SECONDS / _STEP_SECONDS)):
+    for _ in range(int(_RECOVERY_SECONDS / _STEP_SECONDS)):
         world.clock.advance(_STEP_SECONDS)
         if _is_well(world):
             break
@@ -204,7 +204,7 @@ def _play(world: World, load: DataLoad, nemesis: DataNemesis, seconds: float) ->
         raise InvariantError(str(violation))
     if _should_be_well(world) and (not healthy or load.open):
         raise InvariantError(
-            f"{_CALM_SECONDS:g} s after all faults were repaired, the cluster has not recovered: {_described(world)}"
+            f"{_RECOVERY_SECONDS:g} s after all faults were repaired, the cluster has not recovered: {_described(world)}"
         )
 
 

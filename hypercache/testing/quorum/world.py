@@ -34,8 +34,8 @@ class World:
         self.clock = HeapClock(START_SECONDS)
         self.random = random.Random(seed)
         self.network = SimulatedNetwork(self.clock, self.random, self._deliver)
-        self.shunned: set[int] = set()  # reachable nodes that are kept marked as down
-        self.calm = False  # whether fault injection has ended
+        self.marked_down: set[int] = set()  # reachable nodes that are kept marked as down
+        self.faults_stopped = False  # whether fault injection has ended
         self.pace = 0.0  # maximum delay before a replica's pull is served, in seconds
         self.disk = 0.0  # maximum duration of a disk sync in seconds; 0 for instant
         # `naps`: probability that a node pauses before it replies.
@@ -59,7 +59,7 @@ class World:
 
     def nap(self, node: DataNode) -> None:
         """Pause a node now, for longer than a lease lasts."""
-        if self.calm:
+        if self.faults_stopped:
             return
         node.sleep()
         self.clock.schedule(self.random.uniform(*_NAP_SECONDS), node.wake)

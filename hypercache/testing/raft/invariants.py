@@ -13,7 +13,7 @@ from hypercache.raft import EntryType, HardState, Outbound, Raft, Ready, Snapsho
 from hypercache.raft.configuration import Configuration, decode_configuration
 from hypercache.raft.quorum import majority
 from hypercache.raft.snapshot import HAVE_ALL
-from hypercache.testing.raft.shadow_log import COVERED, MISSING, Shadow
+from hypercache.testing.raft.shadow_log import COVERED, MISSING, ShadowLog
 from hypercache.wire.messages import AppendResponse, InstallSnapshot, LogEntry, SnapshotResponse, VoteRequest, VoteResponse
 
 _PROMISES: Final = frozenset({VoteResponse, VoteRequest, AppendResponse, SnapshotResponse})
@@ -51,10 +51,10 @@ class _View:
     def __init__(self) -> None:
         self.identity = 0  # incremented each time the disk is wiped
         # `handed`: the state given to its storage. `durable`: the state known to be on disk. None before the first start.
-        self.handed: Shadow | None = None
-        self.before: Shadow | None = None  # `handed` before the last write
+        self.handed: ShadowLog | None = None
+        self.before: ShadowLog | None = None  # `handed` before the last write
         self.refused = 0  # index of a snapshot that a full disk may or may not have stored; 0 for none
-        self.durable: Shadow | None = None
+        self.durable: ShadowLog | None = None
         self.begin(None)
 
     def begin(self, node: Watched | None) -> None:
@@ -104,7 +104,7 @@ class Invariants:
     def started(self, node: Watched, state: HardState | None, snapshot: SnapshotMeta, entries: Sequence[LogEntry]) -> None:
         """Check a node's recovered state against what must be durable, and start observing its new run."""
         view = self._views.setdefault(node.id, _View())
-        found = Shadow(state, snapshot, entries)
+        found = ShadowLog(state, snapshot, entries)
         if view.durable is not None and view.handed is not None:
             self._recovered(node.id, view, found)
         view.durable, view.handed = found, found.copy()
@@ -121,7 +121,7 @@ class Invariants:
         view.identity += 1
         view.durable = view.handed = None
 
-    def _recovered(self, node: int, view: _View, found: Shadow) -> None:
+    def _recovered(self, node: int, view: _View, found: ShadowLog) -> None:
         durable, handed = view.durable, view.handed
         assert durable is not None
         assert handed is not None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import BusyError, RaftError
-from hypercache.testing.sim.fault_scheduler import Strikes
+from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,18 +53,18 @@ class Nemesis:
         self._spare = list(spare)
         self._random = group.random
         kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in FAULT_KINDS}
-        self._strikes = Strikes(group.clock, group.random, kinds, self._wait)
+        self._scheduler = FaultScheduler(group.clock, group.random, kinds, self._wait)
         group.deaths.append(self._died)
 
     def start(self) -> None:
         """Start injecting faults."""
         self._calm_network()
-        self._strikes.start()
+        self._scheduler.start()
 
     def stop(self) -> None:
         """Stop injecting faults: restart dead nodes, heal the network, and restore the disks."""
         group = self._group
-        self._strikes.stop()
+        self._scheduler.stop()
         group.note("all faults are repaired")
         group.network.heal()
         for node in group.nodes.values():
@@ -96,13 +96,13 @@ class Nemesis:
 
     def _lasts(self, seconds: float, end: Callable[[], None]) -> None:
         """Schedule the end of a fault after a random fraction of ``seconds``."""
-        self._strikes.after(self._random.uniform(0.1, 1.0) * seconds, end)
+        self._scheduler.after(self._random.uniform(0.1, 1.0) * seconds, end)
 
     # Faults
 
     def _died(self, node: SimulatedNode, _: str) -> None:
         def again() -> None:
-            if self._strikes.active and not node.alive and node.id not in self._group.invariants.gone():
+            if self._scheduler.active and not node.alive and node.id not in self._group.invariants.gone():
                 self._group.note(f"node {node.id} starts")
                 node.start()
 

@@ -17,7 +17,7 @@ MISSING: Final = -2
 """The term of an entry past the end of the log."""
 
 
-class Shadow:
+class ShadowLog:
     """Hard state, and the terms of the entries after a snapshot."""
 
     __slots__ = ("base", "base_term", "state", "terms")
@@ -29,9 +29,9 @@ class Shadow:
         self.base_term = snapshot.term
         self.terms = [entry.term for entry in entries]  # of the entries after it
 
-    def copy(self) -> Shadow:
+    def copy(self) -> ShadowLog:
         """Return an independent copy."""
-        copied = Shadow(self.state, SnapshotMeta(self.base, self.base_term), ())
+        copied = ShadowLog(self.state, SnapshotMeta(self.base, self.base_term), ())
         copied.terms = self.terms.copy()
         return copied
 
@@ -66,7 +66,7 @@ class Shadow:
             del self.terms[ready.first_index - self.base - 1 :]
             self.terms += [entry.term for entry in ready.entries]
 
-    def first_conflict(self, other: Shadow) -> int:
+    def first_conflict(self, other: ShadowLog) -> int:
         """Return the first index after both snapshots at which the logs differ or the shorter one has ended."""
         index = max(self.base, other.base) + 1
         last = min(self.last, other.last)

@@ -21,11 +21,11 @@ from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults, Nemesis
 from hypercache.testing.raft.node import NodeSettings, SimulatedNode
 
 TRACE_EVENTS: Final = 200
-_CALM_SECONDS: Final = 10.0
+_RECOVERY_SECONDS: Final = 10.0
 _TICK_SECONDS: Final = 0.5
 _ELECTION_TICKS: Final = 4
 _LEASE_TICKS: Final = 3
-_PATIENCE_SECONDS: Final = 3.0
+_TIMEOUT_SECONDS: Final = 3.0
 _ATTEMPTS: Final = 4
 _SPARE: Final = tuple(range(6, 14))
 
@@ -182,7 +182,7 @@ def snapshots(seed: int) -> Scenario:
 
 
 def _settings(options: Options, snapshot_after: int, keep: int = 5, segment_bytes: int = 8192) -> NodeSettings:
-    limits = ConsensusLimits(tick=_TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=_PATIENCE_SECONDS)
+    limits = ConsensusLimits(tick=_TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=_TIMEOUT_SECONDS)
     return NodeSettings(options=options, limits=limits, segment_bytes=segment_bytes)
 
 
@@ -221,7 +221,7 @@ def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLo
     group.start()
     load.start()
     nemesis.start()
-    group.run(seconds - _CALM_SECONDS)
+    group.run(seconds - _RECOVERY_SECONDS)
     nemesis.stop()
     load.stop()
     _settle(group, load)
@@ -230,8 +230,8 @@ def play(group: SimulatedGroup, scenario: Scenario, seconds: float, load: CellLo
 
 def _settle(group: SimulatedGroup, load: CellLoad) -> None:
     """Check that the group soon elects a leader, serves requests and converges. Raises InvariantError if not."""
-    if not group.run_until(lambda: _is_settled(group.leader), _CALM_SECONDS):
-        group.invariants.broken(f"no leader {_CALM_SECONDS:g} s after all faults were repaired")
+    if not group.run_until(lambda: _is_settled(group.leader), _RECOVERY_SECONDS):
+        group.invariants.broken(f"no leader {_RECOVERY_SECONDS:g} s after all faults were repaired")
     # A node removed while isolated never learns of it, and without pre-vote would disrupt the others for ever.
     leading = group.leader
     assert leading is not None
@@ -239,21 +239,21 @@ def _settle(group: SimulatedGroup, load: CellLoad) -> None:
         if node.id not in leading.raft.configuration.members():
             node.die("it was removed")
     for _ in range(_ATTEMPTS):
-        group.run(_PATIENCE_SECONDS)
+        group.run(_TIMEOUT_SECONDS)
         leader = group.leader
         if leader is None:
             continue
         before = load.answered
         load.ask(0, leader.id, CellOperation.SET, 0)
         load.ask(1, leader.id, None, 0)
-        if group.run_until(lambda: load.answered >= before + 2, 2 * _PATIENCE_SECONDS):  # noqa: B023 - only called within this iteration
+        if group.run_until(lambda: load.answered >= before + 2, 2 * _TIMEOUT_SECONDS):  # noqa: B023 - only called within this iteration
             break
     else:
         group.invariants.broken("a write and a read are not answered after all faults were repaired")
     assert leader is not None
     members = leader.raft.configuration.members()
     nodes = [node for node in group.nodes.values() if node.alive and node.id in members]
-    if not group.run_until(lambda: len({(node.applied, node.digest) for node in nodes}) == 1, _CALM_SECONDS):
+    if not group.run_until(lambda: len({(node.applied, node.digest) for node in nodes}) == 1, _RECOVERY_SECONDS):
         states = {node.id: (node.applied, node.digest) for node in nodes}
         group.invariants.broken(f"the members do not converge after all faults were repaired: {states}")
 

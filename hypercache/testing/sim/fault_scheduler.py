@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from hypercache.testing.sim.clock import HeapClock
 
 
-class Strikes:
+class FaultScheduler:
     """Injects randomly chosen faults until it is stopped."""
 
     def __init__(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from hypercache.testing.sim.partitions import Ways
+from hypercache.testing.sim.partitions import Partitions
 from hypercache.wire.messages import Propose, ProposeResponse
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from hypercache.testing.sim.clock import HeapClock
 
 
-class Carried(Protocol):
+class Addressed(Protocol):
     """A message to a node."""
 
     @property
@@ -30,7 +30,7 @@ class Carried(Protocol):
 _ONCE: Final = frozenset({Propose, ProposeResponse})
 
 
-class SimulatedNetwork(Ways):
+class SimulatedNetwork(Partitions):
     """The links between nodes. Each message has its own random delay, so messages are reordered."""
 
     def __init__(self, clock: HeapClock, random: random.Random, deliver: Callable[[int, int, Any], None]) -> None:
@@ -47,7 +47,7 @@ class SimulatedNetwork(Ways):
         self._chance = random.random
         self._deliver = deliver  # called with sender, receiver and message
 
-    def send(self, sender: int, outbound: Carried) -> None:
+    def send(self, sender: int, outbound: Addressed) -> None:
         """Deliver a message after a delay, or drop it."""
         self.sent += 1
         chance = self._chance

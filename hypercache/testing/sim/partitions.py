@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 
-class Ways:
+class Partitions:
     """The set of blocked directed links."""
 
     def __init__(self) -> None:

@@ -22,11 +22,11 @@ def run_seeds(
     if jobs == 1:
         yield from map(attempt, seeds)
         return
-    with multiprocessing.get_context("spawn").Pool(jobs, be_quiet) as pool:
+    with multiprocessing.get_context("spawn").Pool(jobs, discard_logs) as pool:
         yield from pool.imap_unordered(attempt, seeds, chunksize=8)
 
 
-def be_quiet() -> None:
+def discard_logs() -> None:
     """Discard the nodes' logs, which would be full of injected faults."""
     globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
 
