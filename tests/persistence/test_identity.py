@@ -148,7 +148,7 @@ def test_a_node_gets_the_id_that_it_is_set_up_for_and_keeps_it(tmp_path: Path) -
     [
         ({"node_id": 78}, r"node\.id = 78, but .* belongs to 77; correct the setting"),
         ({"expected_cluster": 6}, r"cluster\.id = 6, but .* belongs to 5; correct the setting"),
-        ({"node_id": 1 << 64}, r"node\.id = \d+ is no id"),
+        ({"node_id": 1 << 64}, r"node\.id = \d+ is not a valid id"),
     ],
 )
 def test_an_id_that_the_data_directory_contradicts_is_refused_and_the_directory_let_go(
@@ -194,7 +194,7 @@ def test_an_identity_that_is_lost_is_told_anew_where_its_data_is_there(tmp_path:
     assert (again.node_id, again.cluster_id, again.clustered) == (77, 5, True)
     again.close()
     path.unlink()
-    with pytest.raises(ConfigurationError, match=rf"{path} is missing, .* node 77's; copy {path.with_suffix('.copy')} to it"):
+    with pytest.raises(ConfigurationError, match=rf"{path} is missing, .* node 77; copy {path.with_suffix('.copy')} to it"):
         open_identity(tmp_path)
 
 

@@ -192,7 +192,7 @@ def test_a_record_that_no_log_has_is_refused_by_its_place_and_for_the_same_reaso
     run, record = segments.size, segments.size + batch.size
     batch._add(int(Operation.BATCH), 0, b"default", b"key", b"value", EPOCH_MS << 80)
     segments.append_unsynced(batch.take())
-    assert f"damaged at byte {run}: operation 5 is none" in in_python(disk)
+    assert f"damaged at byte {run}: operation 5 is not valid" in in_python(disk)
     assert found_on(disk) == in_python(disk).replace(f"byte {run}:", f"byte {record}:")
 
 

@@ -251,9 +251,7 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     assert values(other) == {b"%d" % number: b"v" for number in range(50)}
     assert values(storage) == {key: value for key, value in values(other).items() if key not in storage.backend.fault_of}
     lines = [formatEvent(event) for event in events]
-    assert [line for line in lines if "rejected a record" in line] == [
-        f"the backend rejected a record: b'7' in default: {fault}"
-    ]
+    assert [line for line in lines if "rejected a record" in line] == [f"the backend rejected a record: b'7' in default: {fault}"]
     assert len(node.queue.aside) == storage.intake.refused == 2
     # It is nowhere else: it must not go from memory.
     assert node.queue.is_pending("default", b"7")
