@@ -1,4 +1,4 @@
-"""Who a session's client is."""
+"""The ACL identity of a session."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ DEFAULT: Final = "default"
 
 
 class Account:
-    """A user, as its sessions refer to it."""
+    """Mutable handle to a user, shared by all sessions of that user."""
 
     __slots__ = ("name", "rights", "used", "user")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.user = EVERYBODY
-        self.rights: Rights | None = None  # its rights, from its first session on; None where it may do everything
+        self.rights: Rights | None = None  # built at first use; None if the user is unrestricted
         self.used = False
 
 
 NODE: Final = Account("")
-"""Whose commands are a node's, which has asked for its clients' rights itself."""
+"""Account for commands from another node, which has already checked its client's permissions."""
 
 
 GONE: Final = Account(DEFAULT)
-"""Who a client is whose user is gone, until its connection ends."""
+"""Account of a client whose user was deleted, until its connection closes."""

@@ -1,4 +1,4 @@
-"""The ACL family: users and their rights (`hypercache.resp.acl.users`)."""
+"""ACL commands. The users are stored in `hypercache.resp.acl.users`."""
 
 from __future__ import annotations
 
@@ -30,24 +30,26 @@ _BITS_MAX: Final = 4096
 _SPACE: Final = re.compile(rb"[\s\0]")
 
 
-def _sub(name: str, arity: int, summary: str, flags: str = _ADMIN, since: str = "6.0.0") -> Callable[[CommandFunction], Command]:
+def _subcommand(
+    name: str, arity: int, summary: str, flags: str = _ADMIN, since: str = "6.0.0"
+) -> Callable[[CommandFunction], Command]:
     return command(f"acl|{name}", arity, flags, summary, group="server", since=since)
 
 
-def _changing(name: str, summary: str, arity: int = -3) -> Callable[[CommandFunction], Command]:
-    """Declare a command that changes users: a member that minded none would let everybody do everything."""
+def _write_subcommand(name: str, summary: str, arity: int = -3) -> Callable[[CommandFunction], Command]:
+    """Declare a command that changes users. All members must support users: an older one would enforce no permissions."""
     return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", wants=lambda request: "USERS")
 
 
-def _check_count(args: list[bytes], most: int) -> None:
-    if len(args) > most:
-        shown = args[1].decode("utf-8", "surrogateescape")
-        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown}'. Try ACL HELP.")
+def _check_count(args: list[bytes], max_args: int) -> None:
+    if len(args) > max_args:
+        subcommand = args[1].decode("utf-8", "surrogateescape")
+        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP.")
 
 
-@_changing("setuser", "Creates and modifies an ACL user and its rules.")
+@_write_subcommand("setuser", "Creates and modifies an ACL user and its rules.")
 def setuser(session: Session, args: list[bytes]) -> bytes | None:
-    """Make a user, or change one: ``SETUSER name [rule …]``."""
+    """Create or modify a user: ``SETUSER name [rule …]``."""
     if _SPACE.search(args[2]):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
     try:
@@ -58,23 +60,23 @@ def setuser(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, lambda: Change(put=(users.changed(name, args[3:]),)))
 
 
-@_changing("deluser", "Deletes ACL users, and terminates their connections.")
+@_write_subcommand("deluser", "Deletes ACL users, and terminates their connections.")
 def deluser(session: Session, args: list[bytes]) -> bytes | None:
-    """Delete users; answer how many there were."""
+    """Delete users and reply with the number deleted."""
     users = session.server.users
     names = dict.fromkeys(name.decode("utf-8", "replace") for name in args[2:])
     if DEFAULT in names:
         raise CommandError("ERR The 'default' user cannot be removed")
-    gone: list[str] = []
+    deleted: list[str] = []
 
     def make() -> Change:
-        gone[:] = [name for name in names if name in users.agreed]
-        return Change(drop=tuple(gone))
+        deleted[:] = [name for name in names if name in users.agreed]
+        return Change(drop=tuple(deleted))
 
-    return users.change(session, make, lambda: integer(len(gone)))
+    return users.change(session, make, lambda: integer(len(deleted)))
 
 
-@_sub("getuser", 3, "Lists the ACL rules of a user.")
+@_subcommand("getuser", 3, "Lists the ACL rules of a user.")
 def getuser(session: Session, args: list[bytes]) -> bytes:
     account = session.server.users.get(args[2])
     if account is None:
@@ -85,13 +87,13 @@ def getuser(session: Session, args: list[bytes]) -> bytes:
         {
             "flags": set_of(resp, [bulk(flag) for flag in user.flags()]),
             "passwords": bulks(user.passwords),
-            **_described(user.root),
-            "selectors": array([described(resp, _described(selector)) for selector in user.selectors]),
+            **_selector_fields(user.root),
+            "selectors": array([described(resp, _selector_fields(selector)) for selector in user.selectors]),
         },
     )
 
 
-def _described(selector: Selector) -> dict[str, bytes]:
+def _selector_fields(selector: Selector) -> dict[str, bytes]:
     return {
         "commands": bulk(selector.shown_commands()),
         "keys": bulk(selector.shown_keys()),
@@ -100,28 +102,28 @@ def _described(selector: Selector) -> dict[str, bytes]:
 
 
 def line_of(name: str, user: User) -> bytes:
-    """Return a user as a line of an ACL file."""
+    """Format a user as a line of an ACL file."""
     return b"user %b %b" % (name.encode(), user.shown())
 
 
-@_sub("list", 2, "Dumps the effective rules in ACL file format.")
+@_subcommand("list", 2, "Dumps the effective rules in ACL file format.")
 def list_(session: Session, args: list[bytes]) -> bytes:
     return bulks([line_of(name, user) for name, user in session.server.users.all()])
 
 
-@_sub("users", 2, "Lists all ACL users.")
+@_subcommand("users", 2, "Lists all ACL users.")
 def users(session: Session, args: list[bytes]) -> bytes:
     return array([text(name) for name, _ in session.server.users.all()])
 
 
-@_sub("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS)
+@_subcommand("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS)
 def whoami(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if session.account is NODE else text(session.account.name)
 
 
-@_sub("cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS)
+@_subcommand("cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS)
 def cat(session: Session, args: list[bytes]) -> bytes:
-    """Answer the categories, or the commands of one."""
+    """List the categories, or the commands in one category."""
     _check_count(args, 3)
     if len(args) == 2:
         return array([text(category) for category in CATEGORIES])
@@ -133,9 +135,9 @@ def cat(session: Session, args: list[bytes]) -> bytes:
     return array([text(each.name) for each in entries if category.lower() in each.categories])
 
 
-@_sub("genpass", -2, "Generates a pseudorandom, secure password that can be used to identify ACL users.", _FLAGS)
+@_subcommand("genpass", -2, "Generates a pseudorandom, secure password that can be used to identify ACL users.", _FLAGS)
 def genpass(session: Session, args: list[bytes]) -> bytes:
-    """Answer a password: ``GENPASS [bits]``."""
+    """Generate a password: ``GENPASS [bits]``."""
     _check_count(args, 3)
     bits = parse_int(args[2]) if len(args) == 3 else 256
     if not 0 < bits <= _BITS_MAX:
@@ -143,13 +145,13 @@ def genpass(session: Session, args: list[bytes]) -> bytes:
             f"ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {_BITS_MAX}"
         )
     digits = (bits + 3) // 4
-    # The node's own luck is repeatable: too little for a password.
+    # The node's own RNG is reproducible, so it is unsuitable for passwords.
     return bulk(secrets.token_hex((digits + 1) // 2)[:digits].encode())
 
 
-@_sub("log", -2, "Lists recent security events generated due to ACL rules.")
+@_subcommand("log", -2, "Lists recent security events generated due to ACL rules.")
 def log(session: Session, args: list[bytes]) -> bytes:
-    """Answer what users of this node were refused: ``LOG [count|RESET]``."""
+    """List this node's recent ACL denials: ``LOG [count|RESET]``."""
     _check_count(args, 3)
     denials = session.server.users.denials
     if len(args) == 3 and args[2].upper() == b"RESET":
@@ -159,9 +161,9 @@ def log(session: Session, args: list[bytes]) -> bytes:
     return denials.shown(session.resp, session.keyspace.now_ms, max(0, count))
 
 
-@_sub("dryrun", -4, "Simulates the execution of a command by a user, without executing the command.", since="7.0.0")
+@_subcommand("dryrun", -4, "Simulates the execution of a command by a user, without executing the command.", since="7.0.0")
 def dryrun(session: Session, args: list[bytes]) -> bytes:
-    """Answer whether a user may run a command: ``DRYRUN name command [argument …]``."""
+    """Check whether a user may run a command: ``DRYRUN name command [argument …]``."""
     server, request = session.server, args[3:]
     account = server.users.get(args[2])
     if account is None:
@@ -183,34 +185,34 @@ _NO_FILE: Final = (
 )
 
 
-@_changing("load", "Reloads the rules from the configured ACL file.", 2)
+@_write_subcommand("load", "Reloads the rules from the configured ACL file.", 2)
 def load(session: Session, args: list[bytes]) -> bytes | None:
-    """Have the users be those of the file of this node's settings, at all nodes."""
+    """Replace the users on all nodes with those in this node's ACL file."""
     users = session.server.users
     if users.file is None:
         raise CommandError(_NO_FILE)
     try:
         found = users.file.read(users.catalogue)
-    except ConfigurationError as fault:
-        raise CommandError(f"ERR {fault}; the users stay as they were") from None
+    except ConfigurationError as error:
+        raise CommandError(f"ERR {error}; the users stay as they were") from None
     return users.change(session, lambda: users.replaced(found))
 
 
-@_sub("save", 2, "Saves the effective ACL rules in the configured ACL file.")
+@_subcommand("save", 2, "Saves the effective ACL rules in the configured ACL file.")
 def save(session: Session, args: list[bytes]) -> bytes:
-    """Write the users into the file of this node's settings."""
+    """Write the users to this node's ACL file."""
     users = session.server.users
     if users.file is None:
         raise CommandError(_NO_FILE)
     try:
         users.file.write([line_of(name, user) for name, user in users.all()])
-    except ConfigurationError as fault:
-        raise CommandError(f"ERR {fault}") from None
+    except ConfigurationError as error:
+        raise CommandError(f"ERR {error}") from None
     return OK
 
 
 def change_request(change: Change) -> list[bytes]:
-    """Return the request that has a change of users agreed on for another node."""
+    """Build the request that asks another node to commit a user change."""
     return [_CHANGE.encode(), msgspec.msgpack.encode(change)]
 
 
@@ -221,7 +223,7 @@ _command = partial(command, group="server")
     _CHANGE, 2, _ADMIN, "Changes users, for another node.", between_nodes=True, cluster_wide=True, wants=lambda request: "USERS"
 )
 def change_users(session: Session, args: list[bytes]) -> None:
-    """Have a change agreed on, unless another one came before."""
+    """Commit a user change through Raft, unless a conflicting change was committed first."""
     keeper = session.server.users.keeper
     if keeper is None:
         raise CommandError("ERR this node takes no part in the Raft group, which keeps the users")
@@ -229,10 +231,10 @@ def change_users(session: Session, args: list[bytes]) -> None:
         change = msgspec.msgpack.decode(args[1], type=Change)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise CommandError("ERR that is no change of users") from None
-    session.later = partial(keeper.change, change, _is_stale)
+    session.later = partial(keeper.change, change, _raise_stale)
 
 
-def _is_stale() -> Change:
+def _raise_stale() -> Change:
     raise CommandError("STALE another change of a user came before")
 
 

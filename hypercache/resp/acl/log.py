@@ -1,4 +1,4 @@
-"""What users were refused, as ACL LOG shows it: the last of this node."""
+"""This node's recent ACL denials, for ACL LOG."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from hypercache.resp.replies import array, bulk, described, double
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
-_ALIKE_MS: Final = 60_000
-_LOOKED_AT_COUNT: Final = 10
+_GROUPING_WINDOW_MS: Final = 60_000
+_GROUPING_SCAN_COUNT: Final = 10
 _CAPACITY_COUNT: Final = 128
 
 
 class _Entry(msgspec.Struct):
-    """Refusals that are alike: how many there were, and the last."""
+    """A group of similar denials: their count, and the details of the latest."""
 
     reason: str
     context: str
@@ -31,7 +31,7 @@ class _Entry(msgspec.Struct):
 
     def is_like(self, other: _Entry) -> bool:
         mine, others = (self.reason, self.context, self.name, self.user), (other.reason, other.context, other.name, other.user)
-        return mine == others and abs(self.since_ms - other.since_ms) <= _ALIKE_MS
+        return mine == others and abs(self.since_ms - other.since_ms) <= _GROUPING_WINDOW_MS
 
     def shown(self, resp: int, now_ms: int) -> bytes:
         return described(
@@ -49,19 +49,18 @@ class _Entry(msgspec.Struct):
 
 
 class Denials:
-    """The last refusals."""
+    """Size-limited log of ACL denials, newest first."""
 
     def __init__(self) -> None:
         self._entries: list[_Entry] = []
-        self.capacity = _CAPACITY_COUNT  # how many kinds are remembered (``acllog-max-len``)
-        self.counts: Counter[str] = Counter()  # how many there were for each reason
+        self.capacity = _CAPACITY_COUNT  # maximum number of entries (``acllog-max-len``)
+        self.counts: Counter[str] = Counter()  # total denials per reason
 
     def add(self, session: Session, reason: str, name: bytes, user: bytes | None = None, context: str = "") -> None:
-        """Record a refusal.
+        """Record a denial.
 
-        ``reason`` is one of `hypercache.resp.acl.permissions`; ``name`` is that of the command, the key or the channel. ``user``
-        defaults to
-        the session's, and so does ``context``.
+        ``reason`` is a constant from `hypercache.resp.acl.permissions`. ``name`` is the command, key or channel. ``user`` and
+        ``context`` default to those of the session.
         """
         self.counts[reason] += 1
         client = session.server.clients.get(session.client_id)
@@ -73,17 +72,17 @@ class Denials:
             session.keyspace.now_ms,
             "" if client is None else describe(client),
         )
-        alike = next((each for each in self._entries[:_LOOKED_AT_COUNT] if each.is_like(entry)), None)
-        if alike is not None:
-            self._entries.remove(alike)
-            entry.count += alike.count
+        similar = next((each for each in self._entries[:_GROUPING_SCAN_COUNT] if each.is_like(entry)), None)
+        if similar is not None:
+            self._entries.remove(similar)
+            entry.count += similar.count
         self._entries.insert(0, entry)
         del self._entries[self.capacity :]
 
     def shown(self, resp: int, now_ms: int, count: int) -> bytes:
-        """Return the last as ACL LOG answers them."""
+        """Encode the newest ``count`` entries as the ACL LOG reply."""
         return array([each.shown(resp, now_ms) for each in self._entries[:count]])
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all entries."""
         self._entries.clear()

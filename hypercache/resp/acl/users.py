@@ -1,7 +1,7 @@
-"""The users of a node: who its clients are, and what the members agree on of them.
+"""A node's ACL users: authentication, and the user state that Raft replicates.
 
-The default user has the password of this node's settings, as long as nobody has taken that away by ACL SETUSER; its other
-passwords, and all else, are the same at all nodes.
+The default user accepts the password from this node's settings unless ACL SETUSER has removed it. Its other passwords, and all
+other user state, are the same on all nodes.
 """
 
 from __future__ import annotations
@@ -29,27 +29,27 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _AS_SET: Final = b"as-set"
-"""What the default user's rules begin with while its passwords are those of each node's settings."""
+"""Prefix of the default user's rules while its only password is the one in each node's settings."""
 
-_TAKEN_MAX_COUNT: Final = 16
+_REVOKED_MAX_COUNT: Final = 16
 _GUESTS_MAX_COUNT: Final = 256
-_WRONG: Final = "WRONGPASS invalid username-password pair or user is disabled."
+_WRONGPASS: Final = "WRONGPASS invalid username-password pair or user is disabled."
 
 
 class Change(msgspec.Struct, frozen=True):
-    """What is to become of users, all of it or nothing."""
+    """An atomic change to one or more users."""
 
-    # Those that are made or changed: name, the rules that are known now (None for none), the new rules.
+    # Users to create or modify: name, expected current rules (None if absent), new rules.
     put: tuple[tuple[str, bytes | None, bytes], ...] = ()
     drop: tuple[str, ...] = ()
 
 
 class _Default(msgspec.Struct, frozen=True):
-    """What the members agree on of the default user."""
+    """Replicated state of the default user."""
 
-    user: User = EVERYBODY  # it, without the password of any node's settings
-    as_set: bool = True  # whether it has the passwords of the settings alone, or needs none where they have none
-    taken: tuple[bytes, ...] = ()  # passwords that it had by settings, and has no more
+    user: User = EVERYBODY  # excludes the passwords from node settings
+    as_set: bool = True  # only the configured password applies; a node without one requires no password
+    taken: tuple[bytes, ...] = ()  # hashes of configured passwords that ACL SETUSER removed
 
     @classmethod
     def read(cls, rules: bytes) -> _Default:
@@ -62,7 +62,7 @@ class _Default(msgspec.Struct, frozen=True):
         return b" ".join([*([_AS_SET] if self.as_set else []), *(b"!" + each for each in self.taken), self.user.shown()])
 
     def at(self, own: bytes) -> User:
-        """Return the user at a node whose settings have a password (its hash; empty for none)."""
+        """Return the effective user on a node whose configured password has the hash ``own`` (empty for none)."""
         user = self.user
         if own and own not in self.taken:
             passwords = tuple(dict.fromkeys((*(() if self.as_set else user.passwords), own)))
@@ -70,42 +70,42 @@ class _Default(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(user, nopass=True, passwords=()) if self.as_set else user
 
     def become(self, before: User, user: User, own: bytes) -> _Default:
-        """Return what is to be agreed on where a node has changed the user as it is there."""
+        """Return the state to replicate after a node changed its effective user from ``before`` to ``user``."""
         if (before.nopass, before.passwords) == (user.nopass, user.passwords):
             passwords = () if self.as_set else self.user.passwords
             kept = msgspec.structs.replace(user, nopass=self.user.nopass, passwords=passwords)
             return msgspec.structs.replace(self, user=kept)
         taken = [each for each in self.taken if each not in user.passwords]
         if own and own not in user.passwords:
-            taken = [*(each for each in taken if each != own), own][-_TAKEN_MAX_COUNT:]
+            taken = [*(each for each in taken if each != own), own][-_REVOKED_MAX_COUNT:]
         passwords = tuple(each for each in user.passwords if each != own)
         return _Default(msgspec.structs.replace(user, passwords=passwords), as_set=False, taken=tuple(taken))
 
 
 class Users:
-    """The users of a node."""
+    """A node's user registry."""
 
     def __init__(self, server: ServerContext, password: bytes) -> None:
         self._server = server
-        self._password = self._own = b""
+        self._password = self._password_hash = b""
         self._catalogue: Catalogue | None = None
-        self.default = Account(DEFAULT)  # who a client is before it says who it is
+        self.default = Account(DEFAULT)  # the account of a client that has not authenticated
         self.default.used = True
         self._accounts = {DEFAULT: self.default}
-        # Sessions that have asked for a change, and get their reply whatever it does to them.
-        self._asking: set[Session] = set()
+        # Sessions with a change in flight. They get their reply even if the change disconnects them.
+        self._changing: set[Session] = set()
         self._guests: dict[tuple[bytes, bytes], Account] = {}
-        self.agreed: Mapping[str, bytes] = {}  # the rules of each user that was ever changed, as the members agree on them
-        self.file: UsersFile | None = None  # that of the settings (``resp.users_file``); None for none
-        self.keeper: UserKeeper | None = None  # has changes agreed on; None where this node is by itself
-        self.settled = True  # whether this node knows the users. Until it does, nobody counts as let in who had to say nothing.
-        self.all_channels = False  # whether new rights are for all channels (``acl-pubsub-default``)
+        self.agreed: Mapping[str, bytes] = {}  # committed rules of every user that was ever changed
+        self.file: UsersFile | None = None  # ``resp.users_file``, if set
+        self.keeper: UserKeeper | None = None  # commits changes through Raft; None on a standalone node
+        self.settled = True  # whether the users are loaded. Until then, no client is authenticated implicitly.
+        self.all_channels = False  # whether new selectors allow all channels (``acl-pubsub-default``)
         self.denials = Denials()
         self.password = password
 
     @property
     def password(self) -> bytes:
-        """The default user's password by the settings of this node; empty for none."""
+        """The default user's password from this node's settings; empty for none."""
         return self._password
 
     @password.setter
@@ -113,17 +113,17 @@ class Users:
         own = hashed(password) if password else b""
         if own in self._default.taken:
             raise ValueError("ACL SETUSER has taken that password from the default user; it can give it back")
-        self._password, self._own = password, own
-        self._become(self.default, self._default.at(own))
+        self._password, self._password_hash = password, own
+        self._update(self.default, self._default.at(own))
 
     @property
     def is_open(self) -> bool:
-        """Whether a client need not say who it is."""
+        """Whether clients may run commands without authenticating."""
         return self.default.user.enabled and self.default.user.nopass
 
     @property
     def catalogue(self) -> Catalogue:
-        """The commands, as rules name them."""
+        """The resolver for command rules, built at first use."""
         if self._catalogue is None:
             self._catalogue = Catalogue(self._server.table)
         return self._catalogue
@@ -133,14 +133,14 @@ class Users:
         rules = self.agreed.get(DEFAULT)
         return _Default() if rules is None else _Default.read(rules)
 
-    # Who there is
+    # Lookup and authentication
 
     def all(self) -> list[tuple[str, User]]:
-        """Return all users by name, in that order."""
+        """Return all users, sorted by name."""
         return [(name, self._accounts[name].user) for name in sorted(self._accounts, key=str.encode)]
 
     def get(self, name: bytes) -> Account | None:
-        """Return a user, with its rights; None where there is none of that name."""
+        """Return the account with its permissions compiled, or None if there is no such user."""
         account = self._accounts.get(name.decode("utf-8", "replace"))
         if account is not None and not account.used:
             account.used = True
@@ -148,7 +148,7 @@ class Users:
         return account
 
     def guest(self, name: bytes, rules: bytes) -> Account:
-        """Return a user of another node's, which this one may not have heard of yet."""
+        """Return an account for a user sent by another node. This node may not have applied that user yet."""
         account = self._guests.get((name, rules))
         if account is None:
             if len(self._guests) >= _GUESTS_MAX_COUNT:
@@ -159,16 +159,16 @@ class Users:
         return account
 
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
-        """Have a session be a user's. Raises CommandError where that user has another password, or is none."""
+        """Log the session in. Raises CommandError for an unknown or disabled user or a wrong password."""
         account = self.get(name)
-        if account is None or not _fits(account.user, password):
+        if account is None or not _password_matches(account.user, password):
             command = session.asked[0] if session.asked else b"AUTH"
             self.denials.add(session, AUTH, command, name)
-            raise CommandError(_WRONG)
+            raise CommandError(_WRONGPASS)
         session.account, session.authenticated = account, True
 
     def introduce(self, session: Session, name: str = "") -> None:
-        """Log a session in as the user that its certificate names, if there is one. Without ``name`` it is the one named before."""
+        """Log the session in as the user named by its certificate, if that exists. ``name`` defaults to the previous one."""
         session.certified = name or session.certified
         account = self.get(session.certified.encode()) if session.certified else None
         if account is not None and account.user.enabled:
@@ -177,57 +177,57 @@ class Users:
     # Changes
 
     def changed(self, name: str, rules: Sequence[bytes]) -> tuple[str, bytes | None, bytes]:
-        """Return what rules make of a user, for a `Change`. Raises CommandError where one of them is none."""
+        """Apply rules to a user and return an entry for `Change.put`. Raises CommandError for an invalid rule."""
         account = self._accounts.get(name)
         before = User(root=Selector(all_channels=self.all_channels)) if account is None else account.user
         user = changed(before, rules, self.catalogue, all_channels=self.all_channels)
-        # Patterns are looked at there.
+        # Compiling validates the patterns.
         rights_of(user, self.catalogue)
-        return name, self.agreed.get(name), self._agreeable(name, user)
+        return name, self.agreed.get(name), self._replicated_rules(name, user)
 
-    def _agreeable(self, name: str, user: User) -> bytes:
-        """Return what is to be agreed on of a user, without the password of this node's settings."""
-        return self._default.become(self.default.user, user, self._own).shown() if name == DEFAULT else user.shown()
+    def _replicated_rules(self, name: str, user: User) -> bytes:
+        """Return the rules to replicate for a user, without this node's configured password."""
+        return self._default.become(self.default.user, user, self._password_hash).shown() if name == DEFAULT else user.shown()
 
     def replaced(self, users: Mapping[str, User]) -> Change:
-        """Return the change that leaves these users alone, and the default one."""
-        put = [(name, self.agreed.get(name), self._agreeable(name, user)) for name, user in users.items()]
+        """Return the change that replaces all users with these. The default user is never deleted."""
+        put = [(name, self.agreed.get(name), self._replicated_rules(name, user)) for name, user in users.items()]
         return Change(tuple(put), tuple(name for name in self.agreed if name not in users))
 
     def missing(self) -> dict[str, bytes]:
-        """Return the rules of the users that the file has and nobody has agreed on."""
+        """Return the rules of users that are in the ACL file but not yet committed."""
         found = {} if self.file is None else self.file.read(self.catalogue)
-        return {name: self._agreeable(name, user) for name, user in found.items() if name not in self.agreed}
+        return {name: self._replicated_rules(name, user) for name, user in found.items() if name not in self.agreed}
 
     def change(self, session: Session, make: Callable[[], Change], reply: Callable[[], bytes] = lambda: OK) -> bytes | None:
-        """Change users for a session, on all nodes.
+        """Change users on all nodes on behalf of a session.
 
-        The session's client gets its reply even if the change affects it. ``make`` returns the change by the present state; it is
-        called again after a conflicting change. Returns None if the reply comes by `Session.later`. Raises CommandError for an
+        The client gets its reply even if the change affects its own user. ``make`` builds the change from the current state and is
+        called again after a conflict. Returns None if the reply is deferred through `Session.later`. Raises CommandError for an
         invalid change.
         """
         change = make()
         keeper = self.keeper
-        self._asking.add(session)
+        self._changing.add(session)
         if keeper is None:
             users = {name: rules for name, rules in self.agreed.items() if name not in change.drop}
             self.take(users | {name: rules for name, _, rules in change.put})
             session.closing = session.closing or session.account is GONE
-            self._asking.discard(session)
+            self._changing.discard(session)
             return reply()
 
-        def answered(done: Callable[[bytes], None], outcome: bytes) -> None:
-            self._asking.discard(session)
+        def on_reply(done: Callable[[bytes], None], outcome: bytes) -> None:
+            self._changing.discard(session)
             done(reply() if outcome == OK else outcome)
             client = self._server.clients.get(session.client_id)
             if session.account is GONE and client is not None:
                 client.finish()
 
-        session.later = lambda done: keeper.change(change, make, partial(answered, done))
+        session.later = lambda done: keeper.change(change, make, partial(on_reply, done))
         return None
 
     def take(self, agreed: Mapping[str, bytes]) -> None:
-        """Take what the members agree on; open connections have the rights that their users have from now on."""
+        """Apply the committed users. Open connections get the new permissions immediately."""
         before, self.agreed = self.agreed, agreed
         if before is agreed:
             return
@@ -236,12 +236,12 @@ class Users:
         for name, rules in agreed.items():
             if before.get(name) != rules and name != DEFAULT:
                 account = self._accounts.setdefault(name, Account(name))
-                self._become(account, changed(User(), rules.split(b" "), None))
+                self._update(account, changed(User(), rules.split(b" "), None))
         if before.get(DEFAULT) != agreed.get(DEFAULT):
-            self._become(self.default, self._default.at(self._own))
+            self._update(self.default, self._default.at(self._password_hash))
 
-    def _become(self, account: Account, user: User) -> None:
-        """Have a user be another one, for its open connections, too."""
+    def _update(self, account: Account, user: User) -> None:
+        """Replace an account's user and update its open connections."""
         account.user = user
         if not account.used:
             return
@@ -253,29 +253,29 @@ class Users:
             if account is self.default and (self.is_open or not self.settled):
                 session.authenticated = self.is_open
             client.look_again()
-            if account.rights is not None and not _may_listen(session, account.rights):
-                self._end(client)
+            if account.rights is not None and not _subscriptions_allowed(session, account.rights):
+                self._disconnect(client)
 
     def _close(self, account: Account) -> None:
-        """End the connections of a user that is gone."""
+        """Close the connections of a deleted user."""
         for client in self._server.clients:
             if client.session.account is account:
                 client.session.account, client.session.authenticated = GONE, False
                 client.look_again()
-                self._end(client)
+                self._disconnect(client)
 
-    def _end(self, client: Client) -> None:
-        if client.session not in self._asking:
+    def _disconnect(self, client: Client) -> None:
+        if client.session not in self._changing:
             client.kill()
 
 
-def _may_listen(session: Session, rights: Rights) -> bool:
+def _subscriptions_allowed(session: Session, rights: Rights) -> bool:
     return all(rights.hears(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
 
 
-def _fits(user: User, password: bytes) -> bool:
+def _password_matches(user: User, password: bytes) -> bool:
     if not user.enabled:
         return False
     given = hashed(password)
-    # All are compared, so that nobody learns from the time which was close.
+    # Compare all hashes, so that timing does not reveal which one matched.
     return user.nopass or sum([hmac.compare_digest(given, each) for each in user.passwords]) > 0

@@ -1,4 +1,4 @@
-"""The categories of commands, by which users are given rights: those of Redis, in its order."""
+"""ACL command categories, with Redis' names and order."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CATEGORIES: Final = (
     "scripting",
 )
 
-_OF_GROUPS: Final[Mapping[str, str]] = {
+_BY_GROUP: Final[Mapping[str, str]] = {
     "generic": "keyspace",
     "sorted-set": "sortedset",
     "transactions": "transaction",
@@ -43,18 +43,18 @@ _OF_GROUPS: Final[Mapping[str, str]] = {
 
 
 def categories_of(entry: Command) -> tuple[str, ...]:
-    """Return the categories that a command is in, by its declaration."""
-    found = {*entry.belongs.split(), *_told_by_flags(entry)}
-    if not entry.belongs and not entry.subcommands and entry.group in _OF_GROUPS:
-        found.add(_OF_GROUPS[entry.group])
+    """Derive a command's categories from its declaration."""
+    found = {*entry.belongs.split(), *_categories_from_flags(entry)}
+    if not entry.belongs and not entry.subcommands and entry.group in _BY_GROUP:
+        found.add(_BY_GROUP[entry.group])
     return tuple(name for name in CATEGORIES if name in found)
 
 
-def _told_by_flags(entry: Command) -> Iterator[str]:
-    # Of a container, each subcommand has flags of its own.
+def _categories_from_flags(entry: Command) -> Iterator[str]:
+    # The subcommands of a container have their own flags.
     flags = frozenset() if entry.subcommands else entry.flags
     if not entry.runs_script:
-        # What a script does, its commands are asked for.
+        # A script's commands are checked individually.
         yield from (category for flag, category in (("readonly", "read"), ("write", "write")) if flag in flags)
     if "admin" in flags:
         yield from ("admin", "dangerous")

@@ -1,8 +1,11 @@
-"""What commands take: COMMAND DOCS tells it, and redis-cli shows it while one types.
+"""Command syntax for COMMAND DOCS, which redis-cli shows as hints.
 
-A line has a command, and its arguments: ``&key``, ``#integer``, ``%double``, ``~pattern``, ``@unix-time``, or a string by its
-name; ``TOKEN`` by itself, or before what it is about (``EX:#seconds``); ``[what may be left out]``; ``several...``, ``several++``
-with the token each time; ``name=(one|of|these)``; ``name={all of these}``. What is indented belongs to the line above.
+Each line has a command and its arguments. An indented line continues the previous one.
+
+- Types: ``&key``, ``#integer``, ``%double``, ``~pattern``, ``@unix-time``; a bare name is a string.
+- Tokens: ``TOKEN`` alone, or before its argument (``EX:#seconds``).
+- ``[optional]``, ``repeated...``, and ``repeated++`` if the token is repeated too.
+- ``name=(one|of|these)`` and ``name={all of these}``.
 """
 
 from __future__ import annotations
@@ -325,52 +328,52 @@ _NAMED: Final = re.compile(r"([^\s=|(){}\[\]]+)=")
 _WORD: Final = re.compile(r"(?:[^\s|(){}\[\].+]|\.(?!\.)|\+(?!\+))+")
 
 SYNTAX: Final = dict(line.split(" ", 1) for line in _LINES.replace("\n  ", " ").strip().splitlines())
-"""By command or ``container|subcommand``."""
+"""Syntax by command name or ``container|subcommand``."""
 
 
-class _Reader:
-    """Reads the arguments of one command."""
+class _Parser:
+    """Parser for the syntax of one command."""
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
+        self._pos = 0
         self._keys = 0
 
     def arguments(self, end: str = "") -> list[dict[str, Any]]:
-        """Return the arguments up to an end."""
+        """Parse arguments up to the delimiter ``end``."""
         found = []
-        while self._at < len(self._text) and self._text[self._at] != end:
-            if self._text[self._at] in " |":
-                self._at += 1
+        while self._pos < len(self._text) and self._text[self._pos] != end:
+            if self._text[self._pos] in " |":
+                self._pos += 1
             else:
                 found.append(self._argument())
-        self._at += 1
+        self._pos += 1
         return found
 
     def _argument(self) -> dict[str, Any]:
-        if self._text[self._at] == "[":
-            self._at += 1
+        if self._text[self._pos] == "[":
+            self._pos += 1
             (found,) = self.arguments("]")
             found["flags"] = ["optional", *found.get("flags", ())]
             return found
         token = self._take(_TOKEN)
-        found = self._what(token)
+        found = self._value(token)
         for sign, flags in (("...", ["multiple"]), ("++", ["multiple", "multiple_token"])):
-            if self._text.startswith(sign, self._at):
-                self._at += len(sign)
+            if self._text.startswith(sign, self._pos):
+                self._pos += len(sign)
                 found["flags"] = flags
         return found
 
-    def _what(self, token: str) -> dict[str, Any]:
+    def _value(self, token: str) -> dict[str, Any]:
         name = self._take(_NAMED)
-        opening = self._text[self._at]
+        opening = self._text[self._pos]
         if name and opening in "({":
-            self._at += 1
+            self._pos += 1
             kind, end = ("oneof", ")") if opening == "(" else ("block", "}")
             return {"name": name, "type": kind, **({"token": token} if token else {}), "arguments": self.arguments(end)}
-        word = _WORD.match(self._text, self._at)
-        assert word is not None, self._text[self._at :]
-        self._at = word.end()
+        word = _WORD.match(self._text, self._pos)
+        assert word is not None, self._text[self._pos :]
+        self._pos = word.end()
         text = word[0]
         if text == '""':
             return {"name": "empty_string", "type": "pure-token", "token": ""}
@@ -388,13 +391,13 @@ class _Reader:
         return found
 
     def _take(self, pattern: re.Pattern[str]) -> str:
-        match = pattern.match(self._text, self._at)
+        match = pattern.match(self._text, self._pos)
         if match is None:
             return ""
-        self._at = match.end()
+        self._pos = match.end()
         return match[1]
 
 
 def arguments_of(name: str) -> list[dict[str, Any]]:
-    """Return the arguments of a command, each as COMMAND DOCS has it; none where they are not known."""
-    return _Reader(SYNTAX.get(name, "")).arguments()
+    """Return a command's arguments in the format of COMMAND DOCS; empty if its syntax is unknown."""
+    return _Parser(SYNTAX.get(name, "")).arguments()

@@ -1,7 +1,7 @@
-"""What clients read from COMMAND besides: how to ask for a command that is not of one slot, and whose replies differ.
+"""Command tips for COMMAND: request and response policies, and nondeterministic output.
 
-Those of Redis Cluster are to know which nodes to ask, and what to make of the replies. What is a node's own share at one port is
-to be asked of all there (`Session.clustered`).
+The policies tell Redis Cluster clients which nodes to query and how to combine the replies. On the cluster port each node reports
+only its own share (`Session.clustered`), so such commands go to all nodes.
 """
 
 from __future__ import annotations
@@ -28,31 +28,32 @@ _BY_POLICIES: Final = {
     ("multi_shard", "all_succeeded"): "mset",
     ("special", ""): "scan",
 }
-"""By whom to ask, and what to make of the replies, the names of Redis 7's commands."""
+"""Redis 7 command names by request policy and response policy."""
 
 _NAMES: Final = ("request_policy", "response_policy")
-_DIFFERING: Final = """
+_NONDETERMINISTIC: Final = """
 client|info client|list cluster|bumpepoch cluster|count-failure-reports cluster|getkeysinslot cluster|info cluster|links
 cluster|nodes cluster|replicas cluster|shards cluster|slaves cluster|slots dump function|stats hrandfield hscan info lastsave
 latency|doctor latency|histogram latency|history latency|latest memory|doctor memory|malloc-stats memory|stats object|encoding
 migrate object|freq object|idletime object|refcount pttl randomkey scan slowlog|get slowlog|len spop srandmember sscan time ttl xadd
 xautoclaim xclaim xinfo|consumers xpending xtrim zrandmember zscan
 """
-_REORDERED: Final = (
+_UNORDERED: Final = (
     "command command|docs command|info command|list function|list hgetall hkeys hvals keys module|list sdiff sinter smembers sunion"
 )
-"""Whose replies differ from time to time, and whose are in any order."""
+"""Commands with nondeterministic output, and commands with nondeterministic output order."""
 
-_ASKED: Final = {
+_POLICY_TIPS: Final = {
     name: [f"{kind}:{policy}" for kind, policy in zip(_NAMES, policies, strict=True) if policy]
     for policies, names in _BY_POLICIES.items()
     for name in names.split()
 }
-_VARYING: Final = {
-    **dict.fromkeys(_DIFFERING.split(), "nondeterministic_output"),
-    **dict.fromkeys(_REORDERED.split(), "nondeterministic_output_order"),
+_OUTPUT_TIPS: Final = {
+    **dict.fromkeys(_NONDETERMINISTIC.split(), "nondeterministic_output"),
+    **dict.fromkeys(_UNORDERED.split(), "nondeterministic_output_order"),
 }
 TIPS: Final = {
-    name: tuple([tip.encode() for tip in (*_ASKED.get(name, ()), _VARYING.get(name, "")) if tip]) for name in {**_ASKED, **_VARYING}
+    name: tuple([tip.encode() for tip in (*_POLICY_TIPS.get(name, ()), _OUTPUT_TIPS.get(name, "")) if tip])
+    for name in {**_POLICY_TIPS, **_OUTPUT_TIPS}
 }
-"""What COMMAND says of it, by name."""
+"""Tips by command name."""

@@ -1,4 +1,4 @@
-"""Who listens to which channels, at this node and, by number, at others."""
+"""Pub/Sub subscription registry: local subscribers, and subscriber counts of other nodes."""
 
 from __future__ import annotations
 
@@ -15,143 +15,143 @@ if TYPE_CHECKING:
 CHANNEL: Final = 0
 PATTERN: Final = 1
 SHARD: Final = 2
-"""What a session may listen to: a channel, all whose names match a pattern, a channel of one slot."""
+"""Subscription kinds: a channel, a glob pattern, or a shard channel."""
 
 PREFIX: Final = 3
-"""Between nodes, what their clients listen to besides: changes of keys that begin so (`hypercache.resp.pubsub.tracking`)."""
+"""Node-to-node kind: changes of keys with a prefix (`hypercache.resp.pubsub.tracking`)."""
 
 AWAITED: Final = 4
-"""Between nodes: a key that clients wait for."""
+"""Node-to-node kind: a key that clients are blocked on."""
 
 _PREFIXES: Final = (b"", b"p", b"s")
 Name = tuple[int, bytes]
 
 
 def told(resp: int, kind: int, what: bytes, name: bytes, count: int) -> bytes:
-    """Return the answer to a (un)subscription: what it is, the encoded name, how much is listened to now."""
+    """Encode a (un)subscribe confirmation: its type, the already encoded name, and the subscription count."""
     return b"%b3\r\n%b%b:%d\r\n" % (b"*" if resp == 2 else b">", bulk(_PREFIXES[kind] + what), name, count)
 
 
 class Channels:
-    """The channels of a node."""
+    """A node's subscriptions."""
 
     def __init__(self) -> None:
-        self.clock: Any = None  # the reactor; None where messages are sent as they are published
-        self.fan_out: Any = None  # sends those of one turn of the reactor together (`hypercache.core`); None where nothing does
-        self._listeners: dict[Name, dict[Session, None]] = {}
+        self.clock: Any = None  # the reactor; if None, messages are sent immediately
+        self.fan_out: Any = None  # batches the messages of one reactor iteration (`hypercache.core`); optional
+        self._subscribers: dict[Name, dict[Session, None]] = {}
         self._globs: dict[bytes, Glob] = {}
-        self._counts = [0, 0, 0]  # of the names, by kind
-        # Called with a name and how many listen to it here, whenever that changes.
+        self._counts = [0, 0, 0]  # number of subscribed names per kind
+        # Called with a name and its local subscriber count whenever that count changes.
         self.changed: Callable[[Name, int], None] = lambda *_: None
-        # Has other nodes tell their listeners of a message; returns how many these are.
+        # Publishes a message on the other nodes and returns their subscriber count.
         self.elsewhere: Callable[[int, bytes, bytes], int] = lambda kind, channel, message: 0
-        # Says whether anybody hears of a channel at other nodes; `forget` is called when that changes.
+        # Returns True if a channel has remote subscribers. `forget` is called when the result changes.
         self.is_heard_elsewhere: Callable[[int, bytes], bool] = lambda kind, channel: False
-        self.counts_elsewhere: Callable[[Name], int] = lambda name: 0  # returns how many listen to a name at other nodes
+        self.counts_elsewhere: Callable[[Name], int] = lambda name: 0  # returns a name's remote subscriber count
         self.names_elsewhere: Callable[[], Iterable[Name]] = tuple
-        # Tells the node at the end of a link of a key for which it waits: the store's name, the key, the type of value that it
-        # waits for, and the type of what is there.
+        # Notifies the node on a link that a key it is blocked on is ready. Arguments: the link, the store name, the key, the
+        # awaited type and the actual type.
         self.tell_node: Callable[[Any, str, bytes, str, str], None] = lambda link, store, key, kind, found: None
-        # Called with the same where this node is told.
+        # Called with the same arguments, except the link, when this node receives such a notification.
         self.came: Callable[[str, bytes, str, str], None] = lambda store, key, kind, found: None
 
     def __bool__(self) -> bool:
-        return bool(self._listeners) or bool(list(self.names_elsewhere()))
+        return bool(self._subscribers) or bool(list(self.names_elsewhere()))
 
     def listen(self, session: Session, name: Name) -> None:
-        """Have a session hear of a name."""
+        """Subscribe a session."""
         self.flush(session)
-        listeners = self._listeners.get(name)
-        if listeners is None:
+        subscribers = self._subscribers.get(name)
+        if subscribers is None:
             if name[0] == PATTERN:
                 self._globs[name[1]] = Glob(name[1])
-            listeners = self._listeners[name] = {}
+            subscribers = self._subscribers[name] = {}
             self._counts[name[0]] += 1
             self.forget(name)
-        elif session in listeners:
+        elif session in subscribers:
             return
-        listeners[session] = session.channels[name] = None
+        subscribers[session] = session.channels[name] = None
         session.listens[name[0]] += 1
-        self.changed(name, len(listeners))
+        self.changed(name, len(subscribers))
 
     def leave(self, session: Session, name: Name) -> None:
-        """Have a session hear no more of a name."""
+        """Unsubscribe a session."""
         self.flush(session)
         if name not in session.channels:
             return
-        listeners = self._listeners[name]
-        del listeners[session], session.channels[name]
+        subscribers = self._subscribers[name]
+        del subscribers[session], session.channels[name]
         session.listens[name[0]] -= 1
-        if not listeners:
-            del self._listeners[name]
+        if not subscribers:
+            del self._subscribers[name]
             self._counts[name[0]] -= 1
             if name[0] == PATTERN:
                 del self._globs[name[1]]
             self.forget(name)
-        self.changed(name, len(listeners))
+        self.changed(name, len(subscribers))
 
     def leave_all(self, session: Session) -> None:
-        """Have a session hear nothing more: it is gone."""
+        """Remove all subscriptions of a closed session."""
         for name in list(session.channels):
             self.leave(session, name)
 
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
-        """Tell everybody who listens to a channel; return how many that are."""
+        """Publish to subscribers on all nodes and return their number."""
         return self.tell_here(kind, channel, message) + self.elsewhere(kind, channel, message)
 
     def tell_here(self, kind: int, channel: bytes, message: bytes) -> int:
-        """Tell those at this node."""
+        """Publish to local subscribers and return their number."""
         if self.fan_out is not None:
             receivers: int = self.fan_out.tell(kind, channel, message)
             return receivers
         receivers = 0
-        for _, listeners, head in self.heard_by(kind, channel):
-            # Encoded once: a message of RESP3 differs in its first byte.
-            text = head + bulk(message)
-            as_push = b">" + text[1:]
-            receivers += len(listeners)
-            for session in list(listeners):
-                session.push(text if session.resp == 2 else as_push)
+        for _, subscribers, head in self.heard_by(kind, channel):
+            # Encode once: the RESP3 form differs only in the first byte.
+            encoded = head + bulk(message)
+            as_push = b">" + encoded[1:]
+            receivers += len(subscribers)
+            for session in list(subscribers):
+                session.push(encoded if session.resp == 2 else as_push)
         return receivers
 
     def heard_by(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
-        """Return who hears of a channel at this node: by what they listen to, each with what stands before the message in RESP2."""
+        """Return the local subscriptions that match a channel: name, sessions, and the RESP2 message header."""
         content = bulk(channel)
         found = []
-        listeners = self._listeners.get((kind, channel))
-        if listeners:
-            found.append(((kind, channel), listeners, b"*3\r\n" + bulk(_PREFIXES[kind] + b"message") + content))
+        subscribers = self._subscribers.get((kind, channel))
+        if subscribers:
+            found.append(((kind, channel), subscribers, b"*3\r\n" + bulk(_PREFIXES[kind] + b"message") + content))
         if kind == CHANNEL:
             for pattern, glob in self._globs.items():
                 if glob.matches_all or glob.matches(channel):
                     name = PATTERN, pattern
-                    found.append((name, self._listeners[name], b"*4\r\n" + bulk(b"pmessage") + bulk(pattern) + content))
+                    found.append((name, self._subscribers[name], b"*4\r\n" + bulk(b"pmessage") + bulk(pattern) + content))
         return found
 
     def flush(self, session: Session) -> None:
-        """Send what was published in this turn of the reactor and waits for its end, to this session at once."""
+        """Send the session its messages that are batched for the end of this reactor iteration."""
         if self.fan_out is not None:
             self.fan_out.flush(session)
 
     def forget(self, name: Name | None = None) -> None:
-        """Have nobody rely on who heard of messages before: others listen to a name now, or to any number of them."""
+        """Invalidate the cached subscribers of a name, or of all names."""
         if self.fan_out is not None:
             self.fan_out.forget(name)
 
-    # What there is
+    # Introspection
 
     def counts(self) -> Mapping[Name, int]:
-        """Return how many listen here to each name."""
-        return {name: len(listeners) for name, listeners in self._listeners.items()}
+        """Return the local subscriber count of each name."""
+        return {name: len(subscribers) for name, subscribers in self._subscribers.items()}
 
     def count(self, name: Name, *, here: bool = False) -> int:
-        """Return how many listen to a name, wherever they are, or at this node."""
-        return len(self._listeners.get(name, ())) + (0 if here else self.counts_elsewhere(name))
+        """Return the subscriber count of a name, cluster-wide or only on this node."""
+        return len(self._subscribers.get(name, ())) + (0 if here else self.counts_elsewhere(name))
 
     def count_of(self, kind: int) -> int:
-        """Return how many names of a kind somebody listens to here."""
+        """Return the number of names of a kind that have local subscribers."""
         return self._counts[kind]
 
     def names(self, kind: int, *, here: bool = False) -> list[bytes]:
-        """Return what anybody listens to, wherever that is, or at this node."""
-        return list({name: None for of, name in (*self._listeners, *(() if here else self.names_elsewhere())) if of == kind})
+        """Return the subscribed names of a kind, cluster-wide or only on this node."""
+        return list({name: None for of, name in (*self._subscribers, *(() if here else self.names_elsewhere())) if of == kind})

@@ -1,4 +1,4 @@
-"""The publish/subscribe family."""
+"""Pub/Sub commands."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _FLAGS: Final = "pubsub noscript loading stale"
 ALLOWED: Final = frozenset(
     ("ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset")
 )
-"""What a client may ask for that listens, where the protocol cannot tell replies from messages."""
+"""Commands allowed for a subscribed RESP2 client, which cannot distinguish replies from messages."""
 
 
 def _answer(session: Session, *parts: bytes) -> bytes:
-    """Answer a (un)subscription: these are messages, and CLIENT REPLY keeps back none."""
+    """Send (un)subscribe confirmations. They are push messages, so CLIENT REPLY does not suppress them."""
     if session.reply_mode == REPLY_ON:
         return b"".join(parts)
     session.push(b"".join(parts))
@@ -30,11 +30,11 @@ def _answer(session: Session, *parts: bytes) -> bytes:
 
 
 def _count(session: Session, kind: int) -> int:
-    """Return how much a session listens to: channels and patterns together, those of slots by themselves."""
+    """Return the session's subscription count. Channels and patterns count together, shard channels separately."""
     return session.listens[SHARD] if kind == SHARD else len(session.channels) - session.listens[SHARD]
 
 
-def _subscribing(name: str, kind: int, since: str, summary: str) -> Command:
+def _subscribe_command(name: str, kind: int, since: str, summary: str) -> Command:
     def subscribe(session: Session, args: list[bytes]) -> bytes:
         replies = []
         for channel in args[1:]:
@@ -47,7 +47,7 @@ def _subscribing(name: str, kind: int, since: str, summary: str) -> Command:
     return command(name, -2, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels=channels)(subscribe)
 
 
-def _unsubscribing(name: str, kind: int, since: str, summary: str) -> Command:
+def _unsubscribe_command(name: str, kind: int, since: str, summary: str) -> Command:
     def unsubscribe(session: Session, args: list[bytes]) -> bytes:
         named = args[1:] or [each for of, each in session.channels if of == kind]
         replies = []
@@ -60,14 +60,14 @@ def _unsubscribing(name: str, kind: int, since: str, summary: str) -> Command:
     return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave")(unsubscribe)
 
 
-subscribe = _subscribing("subscribe", CHANNEL, "2.0.0", "Listens for messages published to channels.")
-psubscribe = _subscribing("psubscribe", PATTERN, "2.0.0", "Listens for messages published to channels that match patterns.")
-ssubscribe = _subscribing("ssubscribe", SHARD, "7.0.0", "Listens for messages published to shard channels.")
-unsubscribe = _unsubscribing("unsubscribe", CHANNEL, "2.0.0", "Stops listening to messages posted to channels.")
-punsubscribe = _unsubscribing(
+subscribe = _subscribe_command("subscribe", CHANNEL, "2.0.0", "Listens for messages published to channels.")
+psubscribe = _subscribe_command("psubscribe", PATTERN, "2.0.0", "Listens for messages published to channels that match patterns.")
+ssubscribe = _subscribe_command("ssubscribe", SHARD, "7.0.0", "Listens for messages published to shard channels.")
+unsubscribe = _unsubscribe_command("unsubscribe", CHANNEL, "2.0.0", "Stops listening to messages posted to channels.")
+punsubscribe = _unsubscribe_command(
     "punsubscribe", PATTERN, "2.0.0", "Stops listening to messages posted to channels that match patterns."
 )
-sunsubscribe = _unsubscribing("sunsubscribe", SHARD, "7.0.0", "Stops listening to messages posted to shard channels.")
+sunsubscribe = _unsubscribe_command("sunsubscribe", SHARD, "7.0.0", "Stops listening to messages posted to shard channels.")
 
 
 _command = partial(command, group=_GROUP)
@@ -77,7 +77,7 @@ _command = partial(command, group=_GROUP)
     "publish", 3, "pubsub loading stale fast", "Posts a message to a channel.", since="2.0.0", channels="publish", cluster_wide=True
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
-    """Tell everybody who listens to a channel, at all nodes; answer how many that are."""
+    """Publish to subscribers on all nodes and reply with their number."""
     return integer(session.server.channels.publish(CHANNEL, args[1], args[2]))
 
 
@@ -98,11 +98,11 @@ def spublish(session: Session, args: list[bytes]) -> bytes:
 # PUBSUB
 
 
-def _about(name: str, arity: int, since: str, summary: str) -> Callable[[CommandFunction], Command]:
+def _subcommand(name: str, arity: int, since: str, summary: str) -> Callable[[CommandFunction], Command]:
     return command(f"pubsub|{name}", arity, "pubsub loading stale", summary, group=_GROUP, since=since, cluster_wide=True)
 
 
-def _named(session: Session, args: list[bytes], kind: int) -> bytes:
+def _list_channels(session: Session, args: list[bytes], kind: int) -> bytes:
     if len(args) > 3:
         raise CommandError(f"ERR wrong number of arguments for 'pubsub|{args[1].decode(errors='replace').lower()}' command")
     pattern = Glob(args[2] if len(args) == 3 else b"*")
@@ -110,32 +110,32 @@ def _named(session: Session, args: list[bytes], kind: int) -> bytes:
     return bulks([name for name in names if pattern.matches_all or pattern.matches(name)])
 
 
-def _numbers(session: Session, args: list[bytes], kind: int) -> bytes:
+def _subscriber_counts(session: Session, args: list[bytes], kind: int) -> bytes:
     channels, here = session.server.channels, session.clustered
     return array([part for name in args[2:] for part in (bulk(name), integer(channels.count((kind, name), here=here)))])
 
 
-@_about("channels", -2, "2.8.0", "Returns the active channels.")
+@_subcommand("channels", -2, "2.8.0", "Returns the active channels.")
 def pubsub_channels(session: Session, args: list[bytes]) -> bytes:
-    return _named(session, args, CHANNEL)
+    return _list_channels(session, args, CHANNEL)
 
 
-@_about("shardchannels", -2, "7.0.0", "Returns the active shard channels.")
+@_subcommand("shardchannels", -2, "7.0.0", "Returns the active shard channels.")
 def pubsub_shardchannels(session: Session, args: list[bytes]) -> bytes:
-    return _named(session, args, SHARD)
+    return _list_channels(session, args, SHARD)
 
 
-@_about("numsub", -2, "2.8.0", "Returns a count of subscribers to channels.")
+@_subcommand("numsub", -2, "2.8.0", "Returns a count of subscribers to channels.")
 def pubsub_numsub(session: Session, args: list[bytes]) -> bytes:
-    return _numbers(session, args, CHANNEL)
+    return _subscriber_counts(session, args, CHANNEL)
 
 
-@_about("shardnumsub", -2, "7.0.0", "Returns the count of subscribers of shard channels.")
+@_subcommand("shardnumsub", -2, "7.0.0", "Returns the count of subscribers of shard channels.")
 def pubsub_shardnumsub(session: Session, args: list[bytes]) -> bytes:
-    return _numbers(session, args, SHARD)
+    return _subscriber_counts(session, args, SHARD)
 
 
-@_about("numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.")
+@_subcommand("numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.")
 def pubsub_numpat(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.channels.names(PATTERN, here=session.clustered)))
 

@@ -1,4 +1,4 @@
-"""Keyspace notifications: what happens to keys, told to who listens to the channels of that."""
+"""Keyspace notifications."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _ALL: Final = "g$lshzxetd"
-"""What ``A`` stands for."""
+"""The event classes that ``A`` stands for."""
 
 _CLASSES: Final = "g$lshzxetdnKEm"
-"""The classes, in the order in which Redis shows them."""
+"""All event classes, in the order in which Redis prints them."""
 
 
 def notify(session: Session, family: str, event: str, key: bytes) -> None:
-    """Tell whoever listens that a command did something to a key (`hypercache.store.store.Events`)."""
+    """Report that a command changed a key (`hypercache.store.store.Events`)."""
     events = session.store.events
     if events is not None:
         events.happened(session.store, family, event, key)
 
 
 class KeyspaceEvents:
-    """Publishes what happens to keys."""
+    """Publishes key events on the ``__keyspace@…`` and ``__keyevent@…`` channels."""
 
     def __init__(self, channels: Channels, keyspace: KeyspaceLike) -> None:
         self._channels = channels
@@ -34,25 +34,25 @@ class KeyspaceEvents:
 
     @property
     def classes(self) -> str:
-        """What is published, as ``notify-keyspace-events`` has it."""
-        chosen = "".join([each for each in _CLASSES if each in self._chosen])
-        return chosen.replace(_ALL, "A", 1)
+        """The enabled event classes, in the format of ``notify-keyspace-events``."""
+        enabled = "".join([each for each in _CLASSES if each in self._chosen])
+        return enabled.replace(_ALL, "A", 1)
 
     @classes.setter
     def classes(self, classes: str) -> None:
-        chosen = frozenset(classes.replace("A", _ALL))
-        if not chosen <= frozenset(_CLASSES):
+        enabled = frozenset(classes.replace("A", _ALL))
+        if not enabled <= frozenset(_CLASSES):
             raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-        self._chosen = chosen
-        self._keyspace.events = self if chosen & {"K", "E"} else None
+        self._chosen = enabled
+        self._keyspace.events = self if enabled & {"K", "E"} else None
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
-        """Publish an event, where its class is chosen."""
+        """Publish an event if its class is enabled."""
         if family not in self._chosen:
             return
         index = self._keyspace.index_of(store)
-        place = (store.name if index < 0 else str(index)).encode()
+        db = (store.name if index < 0 else str(index)).encode()
         if "K" in self._chosen:
-            self._channels.publish(CHANNEL, b"__keyspace@%b__:%b" % (place, key), event.encode())
+            self._channels.publish(CHANNEL, b"__keyspace@%b__:%b" % (db, key), event.encode())
         if "E" in self._chosen:
-            self._channels.publish(CHANNEL, b"__keyevent@%b__:%b" % (place, event.encode()), key)
+            self._channels.publish(CHANNEL, b"__keyevent@%b__:%b" % (db, event.encode()), key)

@@ -1,4 +1,4 @@
-"""The part of the CLIENT family that is about client-side caching: TRACKING CACHING TRACKINGINFO GETREDIR."""
+"""CLIENT subcommands for client-side caching: TRACKING, CACHING, TRACKINGINFO and GETREDIR."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _FLAGS: Final = "noscript loading stale"
-_ANEW: Final = "before disabling tracking for this client, and then re-enabling it with a different mode."
+_MODE_SWITCH_HINT: Final = "before disabling tracking for this client, and then re-enabling it with a different mode."
 
 
 def client_command(
@@ -26,13 +26,13 @@ def client_command(
 
 
 def redirect_of(session: Session) -> int:
-    """Return the number of the client that a client's messages go to: 0 for itself, -1 where it tracks nothing."""
+    """Return the client ID of the redirect target, 0 if there is none, or -1 if tracking is off."""
     return -1 if session.tracking is None else session.tracking.redirect
 
 
 @client_command("getredir", 2, "Returns the client ID to which the connection's tracking notifications are redirected.", "6.0.0")
 def client_getredir(session: Session, args: list[bytes]) -> bytes:
-    """Answer the number of the client that hears of changes, 0 for this one, -1 for none."""
+    """Reply with the client ID of the redirect target, 0 if there is none, or -1 if tracking is off."""
     return integer(redirect_of(session))
 
 
@@ -48,7 +48,7 @@ def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
             (b"noloop", tracking.noloop),
             (b"broken_redirect", tracking.broken),
         )
-        flags = [b"on", *(flag for flag, is_so in named if is_so)]
+        flags = [b"on", *(flag for flag, enabled in named if enabled)]
         prefixes = tracking.prefixes
     return described(
         session.resp,
@@ -62,26 +62,26 @@ def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
 
 @client_command("caching", 3, "Instructs the server whether to track the keys in the next request.", "6.0.0")
 def client_caching(session: Session, args: list[bytes]) -> bytes:
-    """Say of the next command, or of a whole transaction, whether what it reads is remembered."""
+    """Set whether the reads of the next command or transaction are tracked."""
     tracking = session.tracking
     if tracking is None:
         raise CommandError(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
         )
-    answer = args[2].lower()
-    if answer not in (b"yes", b"no"):
+    choice = args[2].lower()
+    if choice not in (b"yes", b"no"):
         raise CommandError("ERR syntax error")
-    mode = "optin" if answer == b"yes" else "optout"
+    mode = "optin" if choice == b"yes" else "optout"
     if tracking.mode != mode:
-        shown = answer.decode().upper()
-        raise CommandError(f"ERR CLIENT CACHING {shown} is only valid when tracking is enabled in {mode.upper()} mode.")
+        label = choice.decode().upper()
+        raise CommandError(f"ERR CLIENT CACHING {label} is only valid when tracking is enabled in {mode.upper()} mode.")
     tracking.caching = True
     return OK
 
 
 @client_command("tracking", -3, "Controls server-assisted client-side caching for the connection.", "6.0.0")
 def client_tracking(session: Session, args: list[bytes]) -> bytes:
-    """Have this client told when what it reads changes, or when any key does that begins as it says."""
+    """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""
     options, prefixes, target = _options(session, args)
     switch = args[2].lower()
     if switch == b"off":
@@ -102,40 +102,40 @@ def client_tracking(session: Session, args: list[bytes]) -> bytes:
 
 
 def _options(session: Session, args: list[bytes]) -> tuple[set[bytes], list[bytes], Session | None]:
-    """Return what CLIENT TRACKING is given: options in capitals, prefixes, and who is told in the client's place."""
+    """Parse CLIENT TRACKING. Return the upper-case options, the prefixes and the redirect target."""
     options: set[bytes] = set()
     prefixes: list[bytes] = []
     target: Session | None = None
-    at = 3
-    while at < len(args):
-        option = args[at].upper()
+    i = 3
+    while i < len(args):
+        option = args[i].upper()
         if option in (b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"):
             options.add(option)
-        elif at + 1 < len(args) and option == b"PREFIX":
-            at += 1
-            prefixes.append(args[at])
-        elif at + 1 < len(args) and option == b"REDIRECT":
-            at += 1
+        elif i + 1 < len(args) and option == b"PREFIX":
+            i += 1
+            prefixes.append(args[i])
+        elif i + 1 < len(args) and option == b"REDIRECT":
+            i += 1
             if target is not None:
                 raise CommandError("ERR A client can only redirect to a single other client")
-            number = parse_int(args[at])
+            number = parse_int(args[i])
             if number:
                 target = next((each.session for each in session.server.clients if each.session.client_id == number), None)
                 if target is None:
                     raise CommandError("ERR The client ID you want redirect to does not exist")
         else:
             raise CommandError("ERR syntax error")
-        at += 1
+        i += 1
     return options, prefixes, target
 
 
 def _mode(session: Session, options: set[bytes], prefixes: list[bytes]) -> str:
-    """Return the tracking mode that options ask for. Raises CommandError if they conflict with each other or the present mode."""
+    """Return the requested tracking mode. Raises CommandError if the options conflict with each other or the current mode."""
     tracking = session.tracking
     if prefixes and b"BCAST" not in options:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
     if tracking is not None and (tracking.mode == "bcast") != (b"BCAST" in options):
-        raise CommandError(f"ERR You can't switch BCAST mode on/off {_ANEW}")
+        raise CommandError(f"ERR You can't switch BCAST mode on/off {_MODE_SWITCH_HINT}")
     chosen = options & {b"OPTIN", b"OPTOUT"}
     if b"BCAST" in options:
         if chosen:
@@ -145,15 +145,15 @@ def _mode(session: Session, options: set[bytes], prefixes: list[bytes]) -> str:
         raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
     mode = chosen.pop().decode().lower() if chosen else ""
     if tracking is not None and {mode, tracking.mode} == {"optin", "optout"}:
-        raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_ANEW}")
+        raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_MODE_SWITCH_HINT}")
     return mode
 
 
 def _check_prefixes(session: Session, prefixes: list[bytes]) -> None:
-    """Refuse prefixes that would have a client told twice of one key."""
-    held = () if session.tracking is None else session.tracking.prefixes
-    for place, prefix in enumerate(prefixes):
-        for others, which in ((held, "an existing"), (prefixes[place + 1 :], "another provided")):
+    """Reject overlapping prefixes, which would invalidate a key twice."""
+    existing = () if session.tracking is None else session.tracking.prefixes
+    for i, prefix in enumerate(prefixes):
+        for others, which in ((existing, "an existing"), (prefixes[i + 1 :], "another provided")):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
                     one, two = (each.decode("utf-8", "surrogateescape") for each in (prefix, other))

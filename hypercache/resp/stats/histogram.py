@@ -1,61 +1,61 @@
-"""How long a command took each time: in a histogram whose bounds are powers of 4, so that counting bits finds the bucket."""
+"""Command latency histogram. Bucket limits are powers of 4, so the bit length of a duration selects its bucket."""
 
 from __future__ import annotations
 
 from typing import Final
 
 DURATIONS_COUNT: Final = 20
-"""How many buckets there are; the last has all that took 69 s and longer."""
+"""Number of buckets. The last one counts durations of 69 s and more."""
 
-_SHOWN_FIRST: Final = 5
-_BOUNDS: Final = {place: f"{4**place / 1e9:.3g}" for place in range(_SHOWN_FIRST, DURATIONS_COUNT - 1)}
-"""From a microsecond on, in seconds."""
+_FIRST_EXPORTED_BUCKET: Final = 5
+_BOUNDS: Final = {place: f"{4**place / 1e9:.3g}" for place in range(_FIRST_EXPORTED_BUCKET, DURATIONS_COUNT - 1)}
+"""Labels of the bucket limits in seconds, starting at 1 microsecond."""
 
 
 class Durations:
-    """The durations of one command."""
+    """Latency histogram of one command."""
 
     __slots__ = ("counts", "total_ns")
 
     def __init__(self) -> None:
-        self.counts = [0] * DURATIONS_COUNT  # how many there were of each bucket
-        self.total_ns = 0  # all together, in nanoseconds
+        self.counts = [0] * DURATIONS_COUNT  # samples per bucket
+        self.total_ns = 0  # sum of all samples
 
     def record(self, took_ns: int, count: int = 1) -> None:
-        """Record that it took as long as that, so many times."""
+        """Record ``count`` samples of one duration."""
         self.counts[min((took_ns.bit_length() + 1) >> 1, DURATIONS_COUNT - 1)] += count
         self.total_ns += took_ns * count
 
     def within(self) -> dict[str, int]:
-        """Return how many took less than each bound, in seconds, and at last how many there were at all."""
-        passed = sum(self.counts[:_SHOWN_FIRST])
+        """Return cumulative counts by upper limit in seconds, ending with ``+Inf``."""
+        cumulative = sum(self.counts[:_FIRST_EXPORTED_BUCKET])
         found = {}
-        for place, bound in _BOUNDS.items():
-            passed += self.counts[place]
-            found[bound] = passed
-        return found | {"+Inf": passed + self.counts[-1]}
+        for bucket, bound in _BOUNDS.items():
+            cumulative += self.counts[bucket]
+            found[bound] = cumulative
+        return found | {"+Inf": cumulative + self.counts[-1]}
 
     def by_microseconds(self) -> dict[int, int]:
-        """Return how many took no longer than each bound, in microseconds, for those that some have reached."""
+        """Return cumulative counts by upper limit in microseconds, for non-empty buckets only."""
         found: dict[int, int] = {}
-        passed = 0
-        for place, count in enumerate(self.counts):
+        cumulative = 0
+        for bucket, count in enumerate(self.counts):
             if count:
-                passed += count
-                found[max(1, (1 << 2 * place) // 1000)] = passed
+                cumulative += count
+                found[max(1, (1 << 2 * bucket) // 1000)] = cumulative
         return found
 
     def percentile(self, share: float) -> float:
-        """Return about how long such a share took at most, in microseconds: what lies in one bucket counts as spread evenly."""
-        wanted = share * sum(self.counts)
-        for place, count in enumerate(self.counts):
-            if count >= wanted:
-                low, high = (1 << 2 * place) >> 2, 1 << 2 * place
-                return (low + (high - low) * max(0.0, wanted) / max(1, count)) / 1000
-            wanted -= count
+        """Estimate a quantile in microseconds, interpolating linearly within its bucket."""
+        rank = share * sum(self.counts)
+        for bucket, count in enumerate(self.counts):
+            if count >= rank:
+                low, high = (1 << 2 * bucket) >> 2, 1 << 2 * bucket
+                return (low + (high - low) * max(0.0, rank) / max(1, count)) / 1000
+            rank -= count
         return (1 << 2 * (DURATIONS_COUNT - 1)) / 1000
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all samples."""
         self.counts = [0] * DURATIONS_COUNT
         self.total_ns = 0

@@ -1,4 +1,4 @@
-"""How much there was of something a second, of late."""
+"""Recent per-second rates of counters."""
 
 from __future__ import annotations
 
@@ -6,24 +6,24 @@ from collections import deque
 from typing import Final
 
 _SAMPLES_COUNT: Final = 16
-"""As in Redis; each is a tenth of a second."""
+"""As in Redis. Samples are 100 ms apart."""
 
 
 class Rates:
-    """Counters that grow, looked at now and then."""
+    """Sliding window of samples of monotonic counters."""
 
     def __init__(self, *names: str) -> None:
         self._names = names
         self._samples: deque[tuple[int, tuple[int, ...]]] = deque(maxlen=_SAMPLES_COUNT + 1)
 
     def sample(self, now_ms: int, *counts: int) -> None:
-        """Take what the counters have now, Unix milliseconds."""
+        """Record the current counter values. ``now_ms`` is Unix time."""
         self._samples.append((now_ms, counts))
 
     def of(self, name: str) -> float:
-        """Return by how much a counter grew a second; a counter that was reset has not grown."""
+        """Return a counter's increase per second, or 0 if the counter was reset."""
         if len(self._samples) < 2:
             return 0.0
         (since, before), (until, counts) = self._samples[0], self._samples[-1]
-        place = self._names.index(name)
-        return max(0, counts[place] - before[place]) * 1000 / max(1, until - since)
+        index = self._names.index(name)
+        return max(0, counts[index] - before[index]) * 1000 / max(1, until - since)

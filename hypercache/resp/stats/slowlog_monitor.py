@@ -1,4 +1,4 @@
-"""What operators see of the commands that run: the slow ones (SLOWLOG), and all as they come (MONITOR)."""
+"""SLOWLOG and MONITOR."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 _ARGUMENTS_MAX_COUNT: Final = 32
 _ARGUMENT_MAX_BYTES: Final = 128
 _REDACTED: Final = b"(redacted)"
-_HASTY_MICROSECONDS: Final = 1000
-"""Under this bound what the compiled core runs may count as slow."""
+_CORE_MAX_MICROSECONDS: Final = 1000
+"""With a threshold below this, commands run by the compiled core may count as slow."""
 
 _ESCAPED: Final = {
     ord("\n"): b"\\n",
@@ -37,8 +37,8 @@ _ESCAPED: Final = {
 
 
 def without_secrets(request: list[bytes]) -> list[bytes]:
-    """Return a request as others may see it: passwords are left out."""
-    # What runs for another node's client has its user's passwords, if only hashed ones.
+    """Return the request with passwords redacted."""
+    # A forwarded request carries its user's password hashes.
     request = own_request(request)
     name = request[0].lower()
     if name == b"auth":
@@ -49,62 +49,62 @@ def without_secrets(request: list[bytes]) -> list[bytes]:
         secret = (b"requirepass", b"masterauth", b"masteruser")
         return [
             *request[:2],
-            *(_REDACTED if at and request[at + 1].lower() in secret else each for at, each in enumerate(request[2:])),
+            *(_REDACTED if i and request[i + 1].lower() in secret else each for i, each in enumerate(request[2:])),
         ]
-    for at, each in enumerate(request):
+    for i, each in enumerate(request):
         # HELLO and MIGRATE.
         if each.lower() in (b"auth", b"auth2") and name in (b"hello", b"migrate"):
-            return [*request[: at + 1], *[_REDACTED] * len(request[at + 1 :])]
+            return [*request[: i + 1], *[_REDACTED] * len(request[i + 1 :])]
     return request
 
 
 class Observed:
-    """The slow commands of a node, and who sees all."""
+    """A node's slow log, latency monitor and MONITOR clients."""
 
     def __init__(self, server: ServerContext) -> None:
         self._server = server
-        self._next = 0
-        self.timer: Callable[[], int] = lambda: 0  # returns nanoseconds, from whenever on
+        self._next_id = 0
+        self.timer: Callable[[], int] = lambda: 0  # monotonic clock in nanoseconds
         self.took_ns = 0
         self._slower_than = 10_000
         self.slow_ns = self._slower_than * 1000
-        self.entries: deque[bytes] = deque(maxlen=128)  # the slow ones, the last first, as SLOWLOG GET answers them
-        self.monitors: dict[Session, None] = {}  # who sees all
+        self.entries: deque[bytes] = deque(maxlen=128)  # encoded SLOWLOG GET entries, newest first
+        self.monitors: dict[Session, None] = {}  # sessions in MONITOR mode
         self.latencies = Latencies()
-        self.tells_latencies = True  # whether INFO says how long commands took
-        self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # and how long that was for so many of a hundred
+        self.tells_latencies = True  # whether INFO reports command latencies
+        self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # the percentiles that INFO reports
 
     @property
     def slower_than(self) -> int:
-        """From how many microseconds on a command is slow; below 0: none is."""
+        """Slow log threshold in microseconds; negative disables the log."""
         return self._slower_than
 
     @slower_than.setter
     def slower_than(self, microseconds: int) -> None:
         self._slower_than = microseconds
-        self._bound()
+        self._update_threshold()
 
     @property
     def latency_threshold(self) -> int:
-        """From how many milliseconds on LATENCY has a command; 0: it has none."""
+        """LATENCY threshold in milliseconds; 0 disables it."""
         return self.latencies.threshold_ms
 
     @latency_threshold.setter
     def latency_threshold(self, milliseconds: int) -> None:
         self.latencies.threshold_ms = milliseconds
-        self._bound()
+        self._update_threshold()
 
-    def _bound(self) -> None:
-        """See from when on a command is to be looked at."""
-        bounds = [self._slower_than * 1000] if self._slower_than >= 0 else []
+    def _update_threshold(self) -> None:
+        """Recompute the minimum duration at which a command is recorded."""
+        thresholds = [self._slower_than * 1000] if self._slower_than >= 0 else []
         if self.latencies.threshold_ms:
-            bounds.append(self.latencies.threshold_ms * 1_000_000)
-        self.slow_ns = min(bounds, default=1 << 62)
+            thresholds.append(self.latencies.threshold_ms * 1_000_000)
+        self.slow_ns = min(thresholds, default=1 << 62)
         self._server.choose_engine()
 
     @property
     def capacity(self) -> int:
-        """How many slow commands are remembered."""
+        """Maximum number of slow log entries."""
         return self.entries.maxlen or 0
 
     @capacity.setter
@@ -113,11 +113,11 @@ class Observed:
 
     @property
     def sees_all(self) -> bool:
-        """Whether each command is to be seen, however fast it is."""
-        return bool(self.monitors) or 0 <= self._slower_than < _HASTY_MICROSECONDS
+        """Whether every command must be observed, however fast it is."""
+        return bool(self.monitors) or 0 <= self._slower_than < _CORE_MAX_MICROSECONDS
 
     def note_slow(self, session: Session, request: list[bytes], microseconds: int) -> None:
-        """Remember a command that took long."""
+        """Record a slow command."""
         threshold_ms = self.latencies.threshold_ms
         if threshold_ms and microseconds >= threshold_ms * 1000:
             entry = self._server.table.resolve(request)
@@ -125,46 +125,46 @@ class Observed:
             self.latencies.note(event, session.last_ms // 1000, microseconds // 1000)
         if not 0 <= self._slower_than <= microseconds:
             return
-        shown = [
+        arguments = [
             each
             if len(each) <= _ARGUMENT_MAX_BYTES
             else b"%b... (%d more bytes)" % (each[:_ARGUMENT_MAX_BYTES], len(each) - _ARGUMENT_MAX_BYTES)
             for each in without_secrets(request)[:_ARGUMENTS_MAX_COUNT]
         ]
         if len(request) > _ARGUMENTS_MAX_COUNT:
-            shown[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
-        numbers = map(integer, (self._next, session.last_ms // 1000, microseconds))
-        self.entries.appendleft(array([*numbers, bulks(shown), bulk(session.address.encode()), bulk(session.name)]))
-        self._next += 1
+            arguments[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
+        numbers = map(integer, (self._next_id, session.last_ms // 1000, microseconds))
+        self.entries.appendleft(array([*numbers, bulks(arguments), bulk(session.address.encode()), bulk(session.name)]))
+        self._next_id += 1
 
     def show(self, session: Session, request: list[bytes]) -> None:
-        """Show a command to those who see all."""
+        """Send a command to the MONITOR clients."""
         entry = self._server.table.resolve(request)
         hidden = request[0].lower() in (b"auth", b"config", b"monitor", b"acl", b"debug")
         if hidden or entry is None or not entry.accepts(len(request)):
             return
-        place = f"{session.last_ms / 1000:.6f} [{max(0, session.keyspace.index_of(session.store))} {session.address}]"
-        line = b"+%b %b\r\n" % (place.encode(), b" ".join(map(_quoted, without_secrets(request))))
+        header = f"{session.last_ms / 1000:.6f} [{max(0, session.keyspace.index_of(session.store))} {session.address}]"
+        line = b"+%b %b\r\n" % (header.encode(), b" ".join(map(_quoted, without_secrets(request))))
         for each in list(self.monitors):
-            # Who leaves by RESET sees nothing more, that neither.
+            # A monitor does not see its own RESET.
             if each is not session or entry.name != "reset":
                 each.push(line)
 
     def watch(self, session: Session) -> None:
-        """Show all commands to a client from now on."""
+        """Put a session in MONITOR mode."""
         self.monitors[session] = None
         self._server.choose_engine()
 
     def leave(self, session: Session) -> None:
-        """Show a client nothing more."""
+        """Take a session out of MONITOR mode."""
         if session in self.monitors:
             del self.monitors[session]
             self._server.choose_engine()
 
 
-def _quoted(text: bytes) -> bytes:
-    shown = (_ESCAPED.get(each) or (bytes((each,)) if 0x20 <= each < 0x7F else b"\\x%02x" % each) for each in text)
-    return b'"%b"' % b"".join(shown)
+def _quoted(data: bytes) -> bytes:
+    escaped = (_ESCAPED.get(each) or (bytes((each,)) if 0x20 <= each < 0x7F else b"\\x%02x" % each) for each in data)
+    return b'"%b"' % b"".join(escaped)
 
 
 _FLAGS: Final = "admin loading stale"

@@ -1,4 +1,4 @@
-"""Which commands are traced: a share of all by chance, and the one behind HYPERCACHE.TRACE."""
+"""Selects commands to trace: a random sample, and the command after HYPERCACHE.TRACE."""
 
 from __future__ import annotations
 
@@ -18,51 +18,50 @@ if TYPE_CHECKING:
 _NEVER: Final = 1 << 62
 
 UNTRACED: Final = object()
-"""What a session holds in the place of a trace when the client wants its next command not traced."""
+"""Stored as a session's trace if the client asked not to sample its next command."""
 
 
 class Sampler:
-    """Picks a share of the commands by chance, each with the same probability.
+    """Samples each command with probability ``share`` (above 0, at most 1).
 
-    It draws how many to skip only after each pick, so that other commands cost a subtraction a read. The ``share`` is above 0, at
-    most 1.
+    The number of commands to skip is drawn once per sample, so the other commands cost only one subtraction per read.
     """
 
-    __slots__ = ("_left", "_rng", "_share")
+    __slots__ = ("_rng", "_share", "_to_skip")
 
     def __init__(self, share: float, rng: random.Random) -> None:
         self._share = share
         self._rng = rng
-        self._left = self._draw()
+        self._to_skip = self._draw()
 
     def due(self, count: int) -> bool:
-        """Say whether one of the next commands is picked: then each must be asked for; else they are done with."""
-        if self._left < count:
+        """Return True if one of the next ``count`` commands is sampled; call `pick` for each. Otherwise skip them all."""
+        if self._to_skip < count:
             return True
-        self._left -= count
+        self._to_skip -= count
         return False
 
     def pick(self) -> bool:
-        """Say whether the next command is picked."""
-        if self._left:
-            self._left -= 1
+        """Return True if the next command is sampled."""
+        if self._to_skip:
+            self._to_skip -= 1
             return False
-        self._left = self._draw()
+        self._to_skip = self._draw()
         return True
 
     def _draw(self) -> int:
-        # The number of failures before a success is distributed geometrically.
+        # The number of failures before a success has a geometric distribution.
         if self._share >= 1:
             return 0
         return int(min(log(1 - self._rng.random()) / log1p(-self._share), _NEVER))
 
 
 class CommandTracer(Protocol):
-    """What the door needs of a node's tracing; `hypercache.net.tracing.Tracer` is the one. A trace is its own affair."""
+    """The tracing interface of the RESP port, implemented by `hypercache.net.tracing.Tracer`. Traces are opaque."""
 
     @property
     def sampler(self) -> Sampler | None:
-        """Who picks commands; None where none is to be traced unasked."""
+        """The sampler, or None if commands are traced only on request."""
 
     def root(self) -> object:
         """Return a new trace."""
@@ -71,7 +70,7 @@ class CommandTracer(Protocol):
         """Return a trace under a client's span, None if it is not sampled. Raises CommandError if the traceparent is invalid."""
 
     def label(self, trace: object) -> str:
-        """Return how an error text names a trace."""
+        """Return the trace's label for error messages."""
 
     def execute(
         self,
@@ -82,7 +81,10 @@ class CommandTracer(Protocol):
         run: Callable[[list[bytes]], bytes | None],
         since_ms: int = 0,
     ) -> bytes | None:
-        """Return ``run(request)`` and record it, begun at ``since_ms`` (0: now). None, without a record, if it is held back."""
+        """Run and record ``run(request)``, started at ``since_ms`` (0 for now).
+
+        A deferred command returns None and is not recorded.
+        """
 
 
 @command(
@@ -94,7 +96,7 @@ class CommandTracer(Protocol):
     since="7.0.0",
 )
 def trace(session: Session, args: list[bytes]) -> bytes:
-    """Take a W3C traceparent for the connection's next command; ``OFF`` takes it back."""
+    """Set a W3C traceparent for the connection's next command. ``OFF`` clears it."""
     if args[1].upper() == b"OFF":
         session.trace = None
         return OK
