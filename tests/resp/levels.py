@@ -115,7 +115,7 @@ def prepare(client: Client, case: Case, tag: bytes = b"") -> None:
 
 
 def outcome(client: Client, case: Case, mode: str, tag: bytes = b"") -> list[bytes]:
-    """Run a prepared case. Return the reply, then the value and deadline of each key."""
+    """Run a prepared case. Return the reply, then the value and deadline of the keys that it names."""
     request = tagged(case.request, tag)
     if mode == "multi":
         client.run("multi")
@@ -134,4 +134,5 @@ def outcome(client: Client, case: Case, mode: str, tag: bytes = b"") -> list[byt
         return [b"%d" % len(elements(reply)) if reply.startswith(b"*") else reply[:1]]
     if case.name in UNORDERED:
         reply = b" ".join(sorted(reply.split()))
-    return [reply, *(client.run(name, key) for key in tagged(list(KEYS[:-1]), tag) for name in ("dump", "pexpiretime"))]
+    named = tagged([key for key in KEYS if key == b"K" or key in case.request], tag)
+    return [reply, *(client.run(name, key) for key in named for name in ("dump", "pexpiretime"))]
