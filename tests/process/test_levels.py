@@ -77,14 +77,14 @@ def test_watch_and_blocked_clients_through_any_node(start_node: Callable[..., No
                     first.run("watch", "{k}watched")
                     assert [second.run("set", changed, 1), second.run("del", changed)] == [b"+OK\r\n", b":1\r\n"]
                     assert [first.run(*each) for each in (["multi"], ["exists", "{k}watched"], ["exec"])][-1] == reply
-                if level == "raft" and one != other:
-                    # A member does not know of the clients that are blocked at other members.
-                    continue
                 first.socket.sendall(request("blpop", "jobs", 5))
                 with connect(one) as observer:
                     wait_until(lambda: b"blocked_clients:1" in observer.run("info", "clients"), what="a blocked client")
                     # It follows the node's request to be notified on the link to the key's primary.
                     observer.run("llen", "jobs")
+                    # In a raft store every member has to register it, after a read barrier.
+                    second.run("llen", "jobs")
+                    second.run("llen", "jobs")
                 second.socket.sendall(request("rpush", "jobs", "job") + request("lpop", "jobs"))
                 assert [second.reply(), second.reply()] == [b":1\r\n", b"$-1\r\n"]
                 assert first.reply() == b"*2\r\n$4\r\njobs\r\n$3\r\njob\r\n"

@@ -241,7 +241,7 @@ class Waiting:
             if waiter.gone:
                 self._minding[place] = self._minding.get(place, 0) + 1
             place[0].awaited = self
-            if not self._is_here(place):
+            if isinstance(waiter, BlockedClient) and self._concerns_others(place, waiter.kind):
                 self._lookouts.ask(*place, waiter.kind)
         if self._sweep is None:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._look_again)
@@ -384,8 +384,7 @@ class Waiting:
             return
         if kind == NOTHING and place not in self._minding:
             # Whoever got the last of it has left nothing, and thousands may wait for more.
-            if not here:
-                self._ask(place)
+            self._ask(place)
             return
         # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
         runs_now = here and place[0].guard is not None and place[0].source is None
@@ -396,7 +395,9 @@ class Waiting:
             elif isinstance(waiter, RemoteWaiter):
                 if here:
                     self._notify(waiter, place)
-                    return
+                    # Raft members do not take turns: each would wait for the other.
+                    if place[0].log is None:
+                        return
             elif isinstance(waiter, BlockedClient):
                 if waiter.trying:
                     # What it leaves is for the next; it may be looking at another key, or have looked too early.
@@ -410,8 +411,7 @@ class Waiting:
                     submit(waiter.session, waiter.request, partial(self._tried, place, waiter))
                 if not (waiter.shared or (runs_now and waiter.trying and kind_of(*place) == kind)):
                     return
-        if not here:
-            self._ask(place)
+        self._ask(place)
 
     def _notify(self, waiter: RemoteWaiter, place: Place) -> None:
         """Give another node's clients their turn. The next waiter's comes when that node has answered, or the time is over."""
@@ -436,7 +436,7 @@ class Waiting:
         missed, client.missed = client.missed, {}
         if reply not in _NOTHING and not client.shared:
             missed[place] = client.kind
-        elif not self._is_here(place):
+        else:
             self._ask(place)
         for each, kind in missed.items():
             self.changed(*each, kind)
@@ -454,13 +454,22 @@ class Waiting:
         owned = router.owned(store)
         return not router.relays and (owned is None or bool(owned[slot_of(key)]))
 
+    def _concerns_others(self, place: Place, kind: str) -> bool:
+        """Return True if other nodes must know of a client that waits here: the key's primary, or all members for a raft store."""
+        if place[0].log is None:
+            return not self._is_here(place)
+        return kind != LASTING and self._server.router is not None
+
     def _kinds(self, place: Place) -> set[str]:
         return {waiter.kind for waiter in self._queues.get(place, ())}
 
     def _ask(self, place: Place, *, again: bool = False) -> None:
         """Have the primary of a key say when there is something. Other nodes ask for their clients themselves."""
+        if place[0].log is None and self._is_here(place):
+            return
         for kind in {waiter.kind for waiter in self._queues.get(place, ()) if isinstance(waiter, BlockedClient)}:
-            self._lookouts.ask(*place, kind, again=again)
+            if self._concerns_others(place, kind):
+                self._lookouts.ask(*place, kind, again=again)
 
     def _look_again(self) -> None:
         """See to keys that have moved or gone unheard, and ask other nodes again, before they forget it."""
@@ -470,9 +479,10 @@ class Waiting:
     def _look_at_some(self) -> None:
         some = list(islice(self._unseen, BLOCKED_SLICE_COUNT))
         for place in some:
+            self._ask(place, again=True)
             if not self._is_here(place):
-                self._ask(place, again=True)
-            elif [kind for kind in self._kinds(place) if self._lookouts.forget(*place, kind)]:
+                continue
+            if place[0].log is None and [kind for kind in self._kinds(place) if self._lookouts.forget(*place, kind)]:
                 # It was another node's.
                 self.changed(*place)
             elif place in self._minding and kind_of(*place) not in self._kinds(place):

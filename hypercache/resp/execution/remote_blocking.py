@@ -3,7 +3,8 @@
 They are asked of many keys at once, answer at once, and tell later, once, of each that had nothing. Answers that are held back
 until there is something would be too many for a link: with a thousand of them nothing else got through.
 
-A node that has reported a list or a sorted set defers other clients' pops until it is asked again, or the key is released.
+A node that has reported a list or a sorted set defers other clients' pops until it is asked again, or the key is released. Any
+member can pop from a raft store, so all of them are asked.
 """
 
 from __future__ import annotations
@@ -92,7 +93,11 @@ class Lookouts:
             asking.store = store
             for at in range(0, len(keys), BLOCKED_SLICE_COUNT):
                 some = keys[at : at + BLOCKED_SLICE_COUNT]
-                submit(asking, [AWAIT.encode(), kind.encode(), *some], partial(self._answered, store, kind, some))
+                request, answered = [AWAIT.encode(), kind.encode(), *some], partial(self._answered, store, kind, some)
+                if store.log is None or self._server.router is None:
+                    submit(asking, request, answered)
+                else:
+                    self._server.router.ask_others(asking, await_, request, partial(_for_each, answered))
 
     def _answered(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
         if kind == NOTHING:
@@ -119,6 +124,11 @@ class Lookouts:
         ):
             # The clients that waited have gone.
             self._send_soon(store, key, NOTHING)
+
+
+def _for_each(handle: Callable[[bytes], None], replies: list[bytes]) -> None:
+    for reply in replies:
+        handle(reply)
 
 
 @command(
