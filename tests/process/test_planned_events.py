@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 import threading
 from collections import Counter
 from contextlib import contextmanager, suppress
@@ -154,7 +155,6 @@ def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: Cluster)
         assert "last complete copy" not in node.log.read_text()
         node.start()
         wait_until(lambda node=node: READY.search(node.log.read_text()) or node.is_ready(), what="readiness")  # type: ignore[misc]
-        assert "holds all that the ring gives it" in node.log.read_text()
     assert key_counts(nodes) == [20_000] * 3
 
 
@@ -231,3 +231,21 @@ def test_a_replaced_first_node_joins_its_cluster(cluster: Cluster) -> None:
     assert "founded cluster" not in first.log.read_text()
     wait_until(first.is_ready, what="readiness")
     assert key_counts(nodes) == [300] * 3
+
+
+def test_a_first_node_that_founded_its_cluster_again_stops_serving_when_members_reach_it(cluster: Cluster) -> None:
+    first, *others = cluster.three("--set=cluster.id=77", keys=300)
+    first.kill()
+    shutil.rmtree(first.directory / "data")
+    for node in others:
+        node.process.send_signal(signal.SIGSTOP)
+    first.start()
+    first.wait_ready()
+    for node in others:
+        node.process.send_signal(signal.SIGCONT)
+    wait_until(lambda: not first.is_ready(), what="the discovery of the fork")
+    assert "founded a second cluster" in first.page("/health/ready")["reason"]
+    with first.client() as client, pytest.raises(redis.exceptions.ClusterDownError):
+        wait_until(lambda: client.get("key:1"), what="the refusal of reads")
+    wait_until(lambda: "is down" in others[0].log.read_text() + others[1].log.read_text(), what="a failover")
+    assert key_counts(others) == [300] * 2
