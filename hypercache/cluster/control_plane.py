@@ -323,6 +323,11 @@ class ControlPlane:
         return 0 if self.consensus is None else self.consensus.raft.leader
 
     @property
+    def term(self) -> int:
+        """The current term, as far as this node knows."""
+        return 0 if self.consensus is None else self.consensus.raft.term
+
+    @property
     def applied(self) -> int:
         """The last entry that this node has applied."""
         return 0 if self.consensus is None else self.consensus.applying.applied

@@ -149,7 +149,7 @@ class Relays:
     def _dialled(self, failure: Failure | None, target: int) -> None:
         self._dialling.discard(target)
         if failure is not None:
-            failure.trap(HyperCacheError)  # type: ignore[no-untyped-call]
+            failure.trap(HyperCacheError)
             _log.debug("no relayed link to node {id}: {reason}", id=target, reason=failure.value)
 
     def _accept(self, carrier: PeerLink, message: Relay) -> None:

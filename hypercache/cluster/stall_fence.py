@@ -34,6 +34,10 @@ class Log(Protocol):
     def leader(self) -> int:
         """The id of the leader as far as this node knows; 0 for none."""
 
+    @property
+    def term(self) -> int:
+        """The current term as far as this node knows."""
+
     def read(self) -> Deferred[None]:
         """Fire once this node has applied every entry that was committed before the call."""
 
@@ -53,6 +57,8 @@ class StallFence:
         self._clock = clock
         self._serves_alone = serves_alone
         self._checked_at: float = clock.seconds()
+        # The term at the last check, and at the last one before the stall.
+        self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
         self._round = 0
         self._give_up_at = 0.0
@@ -67,11 +73,14 @@ class StallFence:
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm()
+        self._term = self._log.term
 
     def confirm(self) -> None:
         """Hold this node's slots until a read of the log that begins now has finished."""
         self._round += 1
         self._reading = False
+        if not self._handover.holding:
+            self._term_before = self._term
         self._give_up_at = self._clock.seconds() + STALL_CONFIRM_SECONDS
         self._handover.hold()
         self._schedule(0)
@@ -115,4 +124,6 @@ class StallFence:
 
     def _release(self) -> None:
         self.stop()
-        self._handover.release()
+        # Only a node without a leader serves on its own suspicion, and another node that has led all along rules that out.
+        led_by_another = self._log.term == self._term_before and self._log.leader not in (0, self._ring.own_id)
+        self._handover.release(reclaim=self._serves_alone and not led_by_another)

@@ -168,4 +168,4 @@ class Tunnel:
     def _end(self, reason: Exception) -> None:
         self._deliver()
         self._unread.clear()
-        self.protocol.connectionLost(Failure(reason))  # type: ignore[no-untyped-call]
+        self.protocol.connectionLost(Failure(reason))

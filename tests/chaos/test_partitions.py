@@ -17,7 +17,7 @@ from tests.chaos.cluster import SOON_SECONDS, ChaosCluster, ChaosNode, eventuall
 from tests.chaos.wires import BLOCKED
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable
     from pathlib import Path
 
 pytestmark = pytest.mark.trial
@@ -152,33 +152,49 @@ async def increment_until(done: asyncio.Future[Any], node: ChaosNode, key: str, 
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize("slow", ["SUNIONSTORE", "blocked leader"])
-def test_a_slow_command_at_the_leader_leaves_the_slots_of_other_nodes_served(tmp_path: Path, slow: str) -> None:
+async def assert_served_during(work: Awaitable[None], nodes: list[ChaosNode]) -> None:
+    """Run some work while each node writes a key of its own in every store."""
+    keys = [await key_of(node) for node in nodes]
+    done = asyncio.ensure_future(work)
+    loads = [increment_until(done, node, key, store) for node, key in zip(nodes, keys, strict=True) for store in STORES]
+    await asyncio.gather(done, *loads)
+
+
+def test_a_large_union_at_the_leader_leaves_the_slots_of_other_nodes_served(tmp_path: Path) -> None:
     async def run() -> None:
         async with three_nodes(tmp_path) as cluster:
             busy, *others = await by_role(cluster)
             key = await key_of(busy)
 
-            async def union() -> None:
-                for name in "ab":
-                    for first in range(0, 500_000, 10_000):
-                        await ask(busy, "SADD", key + name, *(f"{name}{number}" for number in range(first, first + 10_000)))
-                assert await ask(busy, "SUNIONSTORE", key, key + "a", key + "b") == 1_000_000
-                await eventually(is_replicated, SOON_SECONDS, "the copies of the union")
-
             async def is_replicated() -> bool:
                 return bool(await ask(busy, "WAIT", 2, 1000) == 2)
 
+            async def union() -> None:
+                assert await ask(busy, "SUNIONSTORE", key, key + "a", key + "b") == 1_000_000
+                await eventually(is_replicated, SOON_SECONDS, "the copies of the union")
+
+            for name in "ab":
+                assert await ask(busy, "SADD", key + name, *(f"{name}{number}" for number in range(500_000))) == 500_000
+                await eventually(is_replicated, SOON_SECONDS, "the copies of a set")
+            await cluster.settled()
+            await assert_served_during(union(), others)
+            assert [await ask(node, "SCARD", key) for node in cluster.nodes] == [1_000_000] * 3
+
+    asyncio.run(run())
+
+
+def test_a_leader_that_never_yields_loses_only_its_own_slots(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with three_nodes(tmp_path) as cluster:
+            busy, *others = await by_role(cluster)
+
             async def block() -> None:
-                # To its peers this is a command that never yields, such as a Lua pattern match, but of a known length.
+                # To its peers this is the same as a Lua pattern match that backtracks, but its length is known.
                 busy.pause()
                 await asyncio.sleep(BUSY_SECONDS)
                 busy.go_on()
                 await cluster.settled()
 
-            keys = [await key_of(node) for node in others]
-            done = asyncio.ensure_future(union() if slow == "SUNIONSTORE" else block())
-            loads = [increment_until(done, node, own, store) for node, own in zip(others, keys, strict=True) for store in STORES]
-            await asyncio.gather(done, *loads)
+            await assert_served_during(block(), others)
 
     asyncio.run(run())

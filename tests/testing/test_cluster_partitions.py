@@ -111,6 +111,19 @@ def test_a_short_stall_costs_no_error_and_at_most_a_few_round_trips(seconds: flo
     assert cluster.node(3).sharing.fence.stalls == stalls
 
 
+def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() -> None:
+    cluster = Cluster(3)
+    table = cluster.node(1).sharing.ring.view.table
+    key = next(key for each in count() if table.lists[slot_of(key := b"key%d" % each)][:2] == (3, 2))
+    cluster.world.hosts[3].sleep()
+    write = cluster.send(3, b"SET", key, b"v")
+    cluster.run(1.2)
+    cluster.world.hosts[2].sleep()
+    cluster.world.hosts[3].wake()
+    cluster.run(0.1)
+    assert write == [b"OK"]
+
+
 @pytest.mark.parametrize(("on_partition", "serves"), [("serve", True), ("refuse", False)])
 def test_a_stalled_node_without_a_leader_follows_on_partition(on_partition: str, serves: bool) -> None:
     cluster = Cluster(3, f"cluster.on_partition={on_partition}")

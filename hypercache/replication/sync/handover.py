@@ -86,11 +86,19 @@ class Handover:
         self.holding = True
         self._publish()
 
-    def release(self) -> None:
-        """Serve each slot again once its next replica has sent all its changes.
+    def release(self, *, reclaim: bool) -> None:
+        """End `hold`. With ``reclaim``, each slot of this node first waits until its next replica has sent all its changes.
 
         A replica that heard no majority may have served the slot on its own suspicion, which the log does not show.
         """
+        self.holding = False
+        sources = self._reclaim() if reclaim else set()
+        self._publish()
+        for source in sources:
+            self._begin(source)
+
+    def _reclaim(self) -> set[int]:
+        """Take the next linked replica of each of this node's slots for its old primary; return these nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
         reclaimed: dict[int, list[int]] = {}
@@ -102,10 +110,7 @@ class Handover:
             flags = flags_of(slots)
             self._old[source] = self._old.get(source, 0) | flags
             self._reclaimed |= flags
-        self.holding = False
-        self._publish()
-        for source in list(self._old):
-            self._begin(source)
+        return set(reclaimed)
 
     def _ring_changed(self, old: View, new: View) -> None:
         """See which slots have come to this node, and from whom."""
