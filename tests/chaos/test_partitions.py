@@ -160,6 +160,7 @@ async def assert_served_during(work: Awaitable[None], nodes: list[ChaosNode]) ->
     await asyncio.gather(done, *loads)
 
 
+@pytest.mark.long  # It needs an idle machine: on an overloaded one the replicas take seconds to decode the result.
 def test_a_large_union_at_the_leader_leaves_the_slots_of_other_nodes_served(tmp_path: Path) -> None:
     async def run() -> None:
         async with three_nodes(tmp_path) as cluster:

@@ -120,6 +120,11 @@ def report() -> dict[str, Any]:
     return status_report(plane.state, status)
 
 
+def test_a_dead_link_is_shown_with_its_relay(port: Port) -> None:
+    port.tell(report() | {"dead_links": [{"between": [1, 3], "relay": 2}]})
+    assert "the link between n1 and [red]tricky[/] is dead; n2 relays it" in run("--admin", port.address).output
+
+
 def test_tables_show_members_states_the_leader_and_the_stores(port: Port) -> None:
     port.tell(report())
     result = run("--admin", port.address)

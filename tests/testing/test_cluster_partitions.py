@@ -55,9 +55,9 @@ class Cluster:
         primaries = self.node(1).sharing.ring.view.primaries
         return next(key for each in count() if primaries[slot_of(key := b"key%d" % each)] == number)
 
-    def primaries_of(self, key: bytes) -> list[int]:
-        """Return the nodes that take themselves for the primary of a key."""
-        return [number for number in self.world.hosts if self.node(number).sharing.ring.view.owned[slot_of(key)]]
+    def owned_slots(self) -> list[int]:
+        """Return for how many slots each node takes itself for the primary."""
+        return [sum(self.node(number).sharing.ring.view.owned) for number in self.world.hosts]
 
     def cut(self, one: int, other: int, *, one_way: bool = False) -> None:
         self.world.wires.separate([one], [other], one_way=one_way)
@@ -180,11 +180,11 @@ def test_a_refusing_node_that_hears_the_leader_again_first_applies_what_it_misse
 @pytest.mark.parametrize("ends", [(2, 3), (1, 3)], ids=["two followers", "leader and follower"])
 def test_one_dead_link_creates_no_second_primary(ends: tuple[int, int]) -> None:
     cluster = Cluster(3, "cluster.relay=false")
-    keys = {number: cluster.key_of(number) for number in ends}
+    before = cluster.owned_slots()
     cluster.cut(*ends)
     for _ in range(40):
         cluster.run(0.25)
-        assert {number: cluster.primaries_of(key) for number, key in keys.items()} == {number: [number] for number in ends}
+        assert cluster.owned_slots() == before
 
 
 def test_a_node_that_is_cut_off_from_the_majority_still_serves_all_keys() -> None:
