@@ -1,4 +1,4 @@
-"""Has wheels and editable installs come with the compiled core, where it can be built."""
+"""Build hook that compiles the core for wheels and editable installs."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class CompiledCore(BuildHookInterface[Any]):
-    """Runs tools/build_core.py; without a module the wheel is one for any machine."""
+    """Runs tools/build_core.py. If the core cannot be built, the wheel is pure Python."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Build beside the sources where they will be run, else apart from them."""
+        """Build in the source tree for an editable install, and in a temporary directory for a wheel."""
         command = [sys.executable, str(Path(self.root) / "tools" / "build_core.py")]
         if version == "editable":
             subprocess.run(command, check=False)

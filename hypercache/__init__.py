@@ -1,7 +1,7 @@
 """HyperCache: a distributed cache that speaks RESP to clients and its own binary protocol between nodes.
 
-What programs import: a `Client`, a `Node` in their own process, and `listen`, `connect` and `Message` for services of their own.
-Each is loaded when it is first asked for.
+The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. Each is imported on
+first use.
 """
 
 from importlib import import_module
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "Message", "Node", "__version__", "connect", "listen"]
 
-_PLACES = {
+_MODULES = {
     "Client": "hypercache.client",
     "Message": "hypercache.wire",
     "Node": "hypercache.roles.embedded",
@@ -30,11 +30,11 @@ install()
 
 
 def __getattr__(name: str) -> Any:
-    place = _PLACES.get(name)
-    if place is None:
+    module = _MODULES.get(name)
+    if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(place), name)
+    return getattr(import_module(module), name)
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_PLACES})
+    return sorted({*globals(), *_MODULES})

@@ -1,33 +1,37 @@
-"""The one tree of errors that HyperCache raises.
+"""Exception hierarchy.
 
 ::
 
     HyperCacheError
-    ├── ConfigurationError      a setting, an option or a file that the operator must change
-    ├── WireError               carries the error code that a peer is told (wire-protocol.md, section 1)
-    │   ├── MalformedMessageError   0x0100: a payload that does not fit its layout
-    │   ├── MessageTooLargeError    0x0004: a value that no frame can carry
-    │   └── SignatureError          a signed frame that does not verify
-    ├── SchemaError             a message declared wrongly, or twice
-    ├── PluginError             a plug-in that cannot be loaded, or that contradicts another
-    ├── AuthenticationError     a peer that is not who it says; the text is for the log alone
-    │   └── TLSRefusedError         its certificate will not do (``hypercache.net.tls.errors``)
-    ├── RequestError            a request to a peer that was not answered
-    │   ├── LinkLostError           the connection ended before an answer came
-    │   ├── DeadlineError           no answer came in time
-    │   ├── BusyError               a bound was reached: too many requests or messages wait already
-    │   ├── UnreachableError        there is nobody to ask now: nothing was done
-    │   ├── ConflictError           others changed what a transaction had read: nothing was done
-    │   └── RefusedError            the peer answered with an error
-    ├── RaftError               what a Raft group cannot do now, or must not
-    │   ├── NotLeaderError          there is no leader here, or none known; names the one that is
-    │   ├── ConfigurationChangeError   a change of members that is not allowed, or not now
-    │   └── ConsistencyError        a promise of Raft is broken: the node must stop, not guess
-    ├── BackendError            what the storage tier could not do (`hypercache.interfaces.IStorageBackend`)
-    │   ├── BackendUnavailableError not now: the same may succeed later
-    │   └── BackendRefusedError     never, as it stands: a setting, a right or the data must change
-    ├── UndecidedError          a check that gave up before it knew (`hypercache.testing`)
-    └── CommandError            carries the RESP error line that a client is told
+    ├── ConfigurationError      a setting, option or file that the operator must change
+    ├── WireError               carries the error code sent to the peer (wire-protocol.md, section 1)
+    │   ├── MalformedMessageError   0x0100: a payload does not match its layout
+    │   ├── MessageTooLargeError    0x0004: a value does not fit into a frame
+    │   └── SignatureError          a signed frame does not verify
+    ├── SchemaError             an invalid or duplicate message declaration
+    ├── PluginError             a plug-in cannot be loaded, or conflicts with another
+    ├── AuthenticationError     a peer failed to authenticate; the text goes to the log only
+    │   └── TLSRefusedError         its certificate was rejected (``hypercache.net.tls.errors``)
+    ├── RequestError            a request to a peer failed
+    │   ├── LinkLostError           the connection closed before the response
+    │   ├── DeadlineError           the request timed out
+    │   ├── BusyError               a queue limit was reached
+    │   ├── UnreachableError        no server is available; nothing was done
+    │   ├── ConflictError           a key that a transaction read has changed; nothing was done
+    │   └── RefusedError            the peer responded with an error
+    ├── RaftError               a Raft operation failed
+    │   ├── NotLeaderError          this node is not the leader
+    │   ├── ConfigurationChangeError   a membership change is invalid, or another is in progress
+    │   ├── OutcomeUnknownError     a proposal timed out, and may still commit
+    │   └── ConsistencyError        a Raft invariant is violated; the node must stop
+    ├── StorageError            the local disk failed
+    │   ├── DiskFullError           a write did not fit; earlier data is intact
+    │   └── LogDamagedError         a log or snapshot is corrupt
+    ├── BackendError            a storage backend failed (`hypercache.interfaces.IStorageBackend`)
+    │   ├── BackendUnavailableError temporary: a retry may succeed
+    │   └── BackendRefusedError     permanent until a setting, a permission or the data changes
+    ├── UndecidedError          a checker reached its step limit (`hypercache.testing`)
+    └── CommandError            carries the RESP error line for the client
 """
 
 from __future__ import annotations
@@ -36,15 +40,15 @@ from typing import ClassVar
 
 
 class HyperCacheError(Exception):
-    """The root of every error that this package raises on purpose."""
+    """Base class of all errors that this package raises deliberately."""
 
 
 class ConfigurationError(HyperCacheError):
-    """A setting is unknown, ill-typed, out of range or contradicts another; the text says what to do."""
+    """A setting is unknown, has the wrong type, is out of range or conflicts with another. The text says what to do."""
 
 
 class WireError(HyperCacheError):
-    """A fault in bytes or messages of the cluster protocol.
+    """Invalid bytes or messages in the cluster protocol.
 
     Attributes:
         code: the two-byte error code for a GenericError (wire-protocol.md, section 1).
@@ -54,7 +58,7 @@ class WireError(HyperCacheError):
 
 
 class MalformedMessageError(WireError):
-    """A payload does not fit the layout of its type: fixed part too short, inner length too long, text not UTF-8."""
+    """A payload does not match the layout of its type: it is too short, an inner length is too long, or a string is not UTF-8."""
 
     code = 0x0100
 
@@ -66,7 +70,7 @@ class MessageTooLargeError(WireError):
 
 
 class SignatureError(WireError):
-    """The signature of a frame does not match its content, key or place in the sequence."""
+    """The signature of a frame does not match its content, key or sequence number."""
 
     code = 0x0005
 
@@ -80,27 +84,27 @@ class PluginError(HyperCacheError):
 
 
 class AuthenticationError(HyperCacheError):
-    """A peer is not who it says, or cannot prove it; the text is for the log, the peer hears 0x0005 alone."""
+    """A peer failed to prove its identity. The text goes to the log; the peer receives only the code 0x0005."""
 
 
 class RequestError(HyperCacheError):
-    """A request to a peer was not answered, or not as wished."""
+    """A request to a peer got no response, or an error."""
 
 
 class LinkLostError(RequestError):
-    """The link to a peer was lost before what was sent on it was answered."""
+    """The link to a peer was lost before the response arrived."""
 
 
 class PassingError(LinkLostError):
-    """There can be no link now, as happens while nodes start and join one another: what is in the way passes by itself."""
+    """A link cannot be made for a temporary reason, as is normal while nodes start and join."""
 
 
 class DeadlineError(RequestError):
-    """No answer came in time; whether the peer did what was asked is unknown."""
+    """No response arrived in time. Whether the peer executed the request is unknown."""
 
 
 class BusyError(RequestError):
-    """A bound was reached: too much waits already, and nothing was sent."""
+    """A queue limit was reached, and nothing was sent."""
 
 
 class TransferringError(BusyError):
@@ -108,20 +112,20 @@ class TransferringError(BusyError):
 
 
 class UnreachableError(RequestError):
-    """No server could be reached, or none of those that could be would do it yet: nothing was done, and it may be asked again."""
+    """No server is reachable or ready. Nothing was done, and the request may be retried."""
 
 
 class ConflictError(RequestError):
-    """Somebody has changed what a transaction had read: nothing of it was done, and it may be tried again from the start."""
+    """A key that a transaction read has changed. Nothing was done, and the transaction may be retried from the start."""
 
 
 class RefusedError(RequestError):
-    """The peer answered with a GenericError.
+    """The peer responded with a GenericError.
 
     Args:
         code: the error code (wire-protocol.md, section 1).
-        text: what the peer says.
-        retry_after: the seconds after which it may be asked again; None where it does not say.
+        text: the peer's error text.
+        retry_after: the seconds to wait before a retry; None if the peer gave none.
     """
 
     def __init__(self, code: int, text: str, retry_after: float | None = None) -> None:
@@ -131,7 +135,7 @@ class RefusedError(RequestError):
 
 
 class RaftError(HyperCacheError):
-    """A Raft group cannot do what was asked."""
+    """A Raft operation failed."""
 
 
 class NotLeaderError(RaftError):
@@ -147,36 +151,36 @@ class NotLeaderError(RaftError):
 
 
 class ConfigurationChangeError(RaftError):
-    """A change of a group's members is malformed, or another one is under way."""
+    """A membership change is invalid, or another one is in progress."""
 
 
 class ConsistencyError(RaftError):
-    """What Raft promises does not hold any more; a node that sees it stops before it does harm."""
+    """A Raft invariant is violated. The node stops rather than corrupt data."""
 
 
 class OutcomeUnknownError(RaftError):
-    """A proposal found no answer in time: it may have happened, may happen yet, or not; it is never half done."""
+    """A proposal timed out. It may have been committed, may be committed later, or never; it is never partly applied."""
 
 
 class StorageError(HyperCacheError):
-    """The disk failed in a way after which nothing is known of what it holds; the process must end, and recovers by a restart."""
+    """The disk failed and its content is unknown. The process must exit, and recovers at the next start."""
 
 
 class DiskFullError(StorageError):
-    """Nothing more fits on the disk; what was written of the last batch does not count, and what was there before stays sound."""
+    """The disk is full. The last batch was not written; earlier data is intact."""
 
 
 class NoFileError(DiskFullError):
-    """The system gives no file now (too many are open, or the directory is read-only); as on a full disk nothing has changed."""
+    """A file cannot be opened: too many are open, or the directory is read-only. As on a full disk, nothing has changed."""
 
 
 class LogDamagedError(StorageError):
-    """A log or snapshot on disk holds what was never written so.
+    """A log or snapshot on disk is corrupt.
 
     Args:
         path: the file.
-        offset: where in it, in bytes.
-        reason: what is wrong there, and what the operator can do.
+        offset: the position of the damage, in bytes.
+        reason: what is wrong, and what the operator can do.
     """
 
     def __init__(self, path: str, offset: int, reason: str) -> None:
@@ -186,31 +190,31 @@ class LogDamagedError(StorageError):
 
 
 class BackendError(HyperCacheError):
-    """A storage backend could not do what it was asked; nothing is known of a write, which may be asked again.
+    """A storage backend operation failed. The outcome of a write is unknown, and the write may be repeated.
 
     Attributes:
-        retryable: whether the same may succeed later.
+        retryable: whether a retry may succeed.
     """
 
     retryable: ClassVar[bool] = False
 
 
 class BackendUnavailableError(BackendError):
-    """The backend cannot be reached, is busy or full: the same may succeed later."""
+    """The backend is unreachable, busy or full. A retry may succeed."""
 
     retryable = True
 
 
 class BackendRefusedError(BackendError):
-    """The backend refuses for good: its settings, its rights or its data must change first."""
+    """The backend refuses the operation until its settings, permissions or data change."""
 
 
 class UndecidedError(HyperCacheError):
-    """A check took as many steps as it may and knows neither that a promise was kept nor that it was broken."""
+    """A checker reached its step limit without a verdict."""
 
 
 class CommandError(HyperCacheError):
-    """A RESP command that cannot be carried out.
+    """A RESP command failed.
 
     Args:
         line: the error line without the leading ``-`` and the final CRLF, e.g. ``ERR syntax error``.

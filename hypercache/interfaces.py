@@ -8,45 +8,45 @@ from zope.interface import Attribute, Interface
 class IMessageHandler(Interface):
     """Handles one type of message of the cluster protocol."""
 
-    message_type = Attribute("int: the type byte that this handler takes.")
+    message_type = Attribute("int: the message type that it handles.")
     requires_auth = Attribute("bool: whether the sender must have authenticated.")
 
     def handle(context, message):  # noqa: N805 - an interface's methods have no self
         """Handle one message.
 
         Args:
-            context: a `hypercache.net.peers.factory.PeerContext`: who sent it, and what came with it.
+            context: a `hypercache.net.peers.factory.PeerContext` with the sender and the frame's extension.
             message: the decoded message.
 
         Returns:
-            The answer, a Deferred that fires with it, or None for no answer; the method may also be ``async``. What is raised
-            becomes an error 0x0007 that tells the peer nothing of its cause.
+            The response, a Deferred that fires with it, or None for no response. The method may also be ``async``. An exception is
+            sent to the peer as error 0x0007, without its cause.
         """
 
 
 class IMessageHandlerFactory(Interface):
-    """What a plug-in module exposes to add message types and their handlers to a node."""
+    """Plug-in that adds message types and their handlers to a node."""
 
     name = Attribute("str: the plug-in's name.")
-    messages = Attribute("tuple of `hypercache.wire.Message` classes: what is added to the schema; types 0x80 to 0xEF.")
+    messages = Attribute("tuple of `hypercache.wire.Message` classes: added to the schema; types 0x80 to 0xEF.")
 
     def handlers(services):  # noqa: N805
-        """Return the `IMessageHandler`s of one node.
+        """Return the `IMessageHandler`s for one node.
 
         Args:
-            services: a `hypercache.net.services.Services`: what handlers may use of the node.
+            services: a `hypercache.net.services.Services` with the parts of the node that handlers may use.
         """
 
 
 class IRESPCommand(Interface):
-    """A command for Redis clients; `hypercache.resp.table.Command` is one."""
+    """A command for Redis clients. `hypercache.resp.table.Command` provides this interface."""
 
-    name = Attribute("str: in lower case; a name with a dot, such as ``echo.reverse``, cannot meet one of Redis'.")
-    arity = Attribute("int: how many arguments, the name included; negative: at least that many.")
+    name = Attribute("str: in lower case; a name with a dot, such as ``echo.reverse``, cannot collide with a Redis command.")
+    arity = Attribute("int: the number of arguments, including the name; negative for a minimum.")
     flags = Attribute("frozenset of str: Redis' names: readonly, write, denyoom, fast …")
     keys = Attribute("tuple of three int: first key, last key, step; zeros for none.")
     group = Attribute("str: the family, as COMMAND DOCS names it.")
-    since = Attribute("str: the version that brought it.")
+    since = Attribute("str: the version that introduced it.")
     summary = Attribute("str: one line.")
 
     def function(session, arguments):  # noqa: N805
@@ -65,17 +65,17 @@ class IRESPCommand(Interface):
 
 
 class IAuthProvider(Interface):
-    """Proves to peers who this node is, and judges whether they are who they say; one a node."""
+    """Authenticates this node to its peers, and its peers to this node. A node has one provider."""
 
     name = Attribute("str: the name in the configuration (security.auth).")
-    required = Attribute("bool: whether a peer must authenticate; base peers are let in only where it need not.")
-    proves = Attribute("bool: whether AuthProof and AuthResult are exchanged; without, Hello and the certificate decide alone.")
+    required = Attribute("bool: whether a peer must authenticate; base peers are accepted only if this is False.")
+    proves = Attribute("bool: whether AuthProof and AuthResult are exchanged; if not, Hello and the certificate decide.")
 
     def key_id():
-        """Return the id of the key to use now, for Hello; empty where there are no keys."""
+        """Return the id of the current key, for Hello; an empty string if the provider uses no keys."""
 
     def authenticate(handshake):  # noqa: N805
-        """Judge both Hellos, and prepare the proofs of one link.
+        """Check both Hello messages, and prepare the proofs for one link.
 
         Args:
             handshake: a `hypercache.net.auth.handshake.Handshake`.
@@ -84,147 +84,149 @@ class IAuthProvider(Interface):
             An `IAuthentication`.
 
         Raises:
-            AuthenticationError: the peer cannot be who it says. The text is for the log; the peer hears 0x0005 and nothing more.
+            AuthenticationError: the peer is rejected. The text goes to the log; the peer receives only the code 0x0005.
         """
 
 
 class IAuthProviderFactory(Interface):
-    """What a plug-in module exposes to add an auth provider."""
+    """Plug-in that adds an auth provider."""
 
     name = Attribute("str: the name in the configuration (security.auth).")
 
     def provider(settings, node_id, wall):  # noqa: N805
-        """Return the `IAuthProvider` of one node.
+        """Return the `IAuthProvider` for one node.
 
         Args:
             settings: the node's `hypercache.config.Settings`.
-            node_id: its id.
-            wall: returns Unix seconds.
+            node_id: the node's id.
+            wall: returns the Unix time in seconds.
 
         Raises:
-            ConfigurationError: the settings do not suffice; the text says what to do.
+            ConfigurationError: the settings are incomplete. The text says what to do.
         """
 
 
 class IAuthentication(Interface):
-    """What an `IAuthProvider` made of one link."""
+    """The authentication state of one link, as returned by an `IAuthProvider`."""
 
-    proof = Attribute("bytes: this side's proof, 32 bytes; empty where none is exchanged.")
-    keys = Attribute("None, or a tuple (bytes to sign what is sent with, bytes to verify what is received with).")
+    proof = Attribute("bytes: this side's proof, 32 bytes; empty if none is exchanged.")
+    keys = Attribute("None, or a tuple of bytes: (signing key, verification key).")
     expires = Attribute(
-        "float: Unix seconds at which the link must end; infinity for never. Shortly before, who dialled replaces it if key_id() "
+        "float: Unix seconds at which the link must end; infinity for never. Shortly before, the dialer replaces it if key_id() "
         "has changed by then."
     )
 
     def verify(proof):  # noqa: N805
-        """Say, in constant time, whether the peer's 32-byte proof is right."""
+        """Return whether the peer's 32-byte proof is valid. The comparison must take constant time."""
 
 
 class IFrameLayerFactory(Interface):
-    """Makes the frame layer of each link: signing, compression and rate limiting are made by such factories."""
+    """Plug-in that adds a frame layer to links. Signing, compression and rate limiting are built this way."""
 
     name = Attribute("str: the layer's name.")
-    order = Attribute("int: its place; the lowest is next to the socket. Signing 10, compression 20, rate limiting 90.")
-    capability = Attribute("int: the bit of Hello that both sides must have; 0 where the peer need not know of it.")
+    order = Attribute("int: its position; the lowest is next to the socket. Signing 10, compression 20, rate limiting 90.")
+    capability = Attribute("int: the Hello bit that both sides must set; 0 if the peer needs no such layer.")
     base_peers = Attribute(
-        "bool: whether links of base peers have it too. There it sees what is received after the peer's first read; answers to a "
+        "bool: whether it also applies to base peers. It sees their frames after the first read; responses to a "
         "base peer are version 0x01, and pass no layer."
     )
 
     def layer(link):  # noqa: N805
-        """Return the `IFrameLayer` of a link, or None where it needs none.
+        """Return the `IFrameLayer` for a link, or None if the link needs none.
 
         Args:
-            link: a `hypercache.net.layers.stack.LinkView`: what layers may know of the link, and do to it.
+            link: a `hypercache.net.layers.stack.LinkView` with the properties and operations of the link that layers may use.
         """
 
 
 class IFrameLayer(Interface):
-    """One link's share of a layer. It has the same methods towards both sides; a frame is a tuple (message type, payload).
+    """A layer on one link. It processes frames in both directions; a frame is a tuple (message type, payload).
 
-    The payload of an extended link is extension and body (wire-protocol.md, section 3), that of a base peer the body alone.
+    On an extended link the payload is the extension and the body (wire-protocol.md, section 3). From a base peer it is only the
+    body.
     """
 
     above = Attribute("The next layer away from the socket; set before the first frame.")
     below = Attribute("The next layer towards the socket; set before the first frame.")
 
     def send(frames):  # noqa: N805
-        """Take the frames of one write, in order, and give what becomes of them to ``below.send``."""
+        """Process the frames of one write, in order, and pass the result to ``below.send``."""
 
     def receive(frames):  # noqa: N805
-        """Take the frames of one read, in order, and give what becomes of them to ``above.receive``.
+        """Process the frames of one read, in order, and pass the result to ``above.receive``.
 
         Raises:
-            WireError: the link must close; the frames before the faulty one have been handed on.
+            WireError: the link must close. The frames before the invalid one have been passed on.
         """
 
     def close():
-        """The link is gone: cancel what was scheduled."""
+        """Cancel any timers: the link has closed."""
 
 
 class IEvictionPolicy(Interface):
-    """Chooses which key goes when memory is full; `hypercache.store.eviction` has the built-in ones."""
+    """Chooses the key to evict when memory is full. `hypercache.store.eviction` has the built-in policies."""
 
     name = Attribute("str: the name in the configuration.")
     evicts = Attribute("bool: False for a policy under which writes are refused instead.")
-    volatile_only = Attribute("bool: whether only keys with a deadline may go.")
+    volatile_only = Attribute("bool: whether only keys with a TTL are evicted.")
     counts_uses = Attribute("bool: whether the store must keep use counters.")
 
     def score(candidate):  # noqa: N805
-        """Return how much a `hypercache.store.Candidate` should go; of a sample the highest does."""
+        """Return the score of a `hypercache.store.Candidate`. The candidate with the highest score in a sample is evicted."""
 
 
 class IStorageBackendFactory(Interface):
-    """What a plug-in module exposes to add a backend of the storage tier."""
+    """Plug-in that adds a backend to the storage tier."""
 
     name = Attribute("str: the name in the configuration (storage.backend).")
 
     def backend(settings, reactor):  # noqa: N805
-        """Return the `IStorageBackend` of one storage node; it is not opened yet.
+        """Return the `IStorageBackend` for one storage node, not yet opened.
 
         Args:
             settings: the node's `hypercache.config.Settings`.
-            reactor: runs it.
+            reactor: the node's reactor.
 
         Raises:
-            ConfigurationError: the settings do not suffice; the text says what to do.
+            ConfigurationError: the settings are incomplete. The text says what to do.
         """
 
 
 class IStorageBackend(Interface):
-    """Keeps records for good, behind the nodes: `hypercache.storage_tier` has ``lmdb``, ``redis`` and ``postgres``.
+    """Durable storage behind the cache nodes. `hypercache.storage_tier` has the backends ``lmdb``, ``redis`` and ``postgres``.
 
-    A record is a `hypercache.storage_tier.StoredRecord`. Of all that is written under a key the latest stamp stays, in whatever
-    order it
-    comes and however often; a deletion is a record without a value (a tombstone), and stays likewise until it is collected. Every
-    method returns a Deferred; it fails with a BackendError, whose ``retryable`` says whether the same may succeed later.
-    A value that is no string is an `Encoded` of `hypercache.store.types`, and must come back as one. A storage node checks this
-    at start-up; if the check fails, the cluster accepts only strings.
-    Several storage nodes may share one server: what one has written, the others read.
+    A record is a `hypercache.storage_tier.StoredRecord`. For each key the record with the latest stamp wins, regardless of the
+    order and number of writes. A deletion is a record without a value (a tombstone), and is kept until it is collected.
+
+    Every method returns a Deferred. It fails with a BackendError, whose ``retryable`` says whether a retry may succeed.
+
+    A value that is not a string is an `Encoded` of `hypercache.store.types`, and must be returned as one. A storage node checks
+    this at start-up; if the check fails, the cluster accepts only strings.
+
+    Several storage nodes may share one server. Each then reads the writes of the others.
     """
 
     name = Attribute("str: the backend's name.")
 
     def open():
-        """Connect, and make what is not there yet; fires with None. Nothing else is called before."""
+        """Connect, and create any missing files or tables. Fires with None. It is the first method called."""
 
     def close():
-        """Finish what was asked, then let go of files and connections; fires with None. Nothing else is called behind it."""
+        """Finish pending operations, then release files and connections. Fires with None. It is the last method called."""
 
     def write(records):  # noqa: N805
-        """Keep records; fires with None once they are as durable as the backend makes them.
+        """Write records. Fires with None once they are as durable as the backend can make them.
 
-        Each is kept whole or not at all; after a failure any of them may have been.
+        Each record is written atomically. After a failure, any subset may have been written.
 
         Args:
             records: a sequence of StoredRecords.
         """
 
     def read(store, keys):  # noqa: N805
-        """Look keys up; fires with a list, for each key a StoredRecord or None.
+        """Look up keys. Fires with a list that has a StoredRecord or None for each key.
 
-        Tombstones and records whose deadline has passed are among them: who asks judges. What is at or under the store's floor
-        does not exist.
+        Tombstones and expired records are returned; the caller filters them. Records at or below the store's floor are not.
 
         Args:
             store: the store's name.
@@ -232,20 +234,20 @@ class IStorageBackend(Interface):
         """
 
     def scan(store, places, count):  # noqa: N805
-        """List parts of slots; fires with a list, for each place a tuple (next cursor, list of StoredRecords).
+        """Scan several slots. Fires with a list that has a tuple (next cursor, list of StoredRecords) for each item of ``places``.
 
-        A record that is there from the first call to the last is among them, perhaps twice; tombstones are too. Most slots hold
-        little, and all 16384 are listed one day: what costs a backend a round trip, it does for all places at once.
+        A record or tombstone that exists from the first call to the last is returned at least once. Most slots are small, and all
+        16384 are scanned eventually, so a backend should serve all items in one round trip.
 
         Args:
             store: the store's name.
-            places: a sequence of tuples (slot, cursor): a slot from 0 to 16383 once, and where to go on there: empty to begin, else
-                what the call before told; an empty one told is the end.
-            count: about how many of each slot.
+            places: a sequence of tuples (slot, cursor), with each slot (0 to 16383) at most once. The cursor is empty at first, and
+                then the one that the previous call returned. An empty returned cursor ends the slot.
+            count: the approximate number of records per slot.
         """
 
     def set_floor(store, stamp):  # noqa: N805
-        """Have nothing at or under a stamp exist in a store; a lower one than before changes nothing. Fires with None.
+        """Delete all records of a store at or below a stamp. A floor below the current one has no effect. Fires with None.
 
         Args:
             store: the store's name.
@@ -253,108 +255,107 @@ class IStorageBackend(Interface):
         """
 
     def floors():
-        """Fire with a dict of the floors, by the names of the stores."""
+        """Fire with a dict from store name to floor."""
 
     def collect(before_ms, count):  # noqa: N805
-        """Drop what nobody needs any more, a bounded part of it; fires with how many were dropped or looked at, 0 at the end.
+        """Remove a limited amount of garbage. Fires with the number of records removed or examined; 0 at the end of a pass.
 
-        That is: tombstones whose stamp is before a time, records whose deadline is, and what is at or under a floor.
+        Garbage is tombstones stamped before ``before_ms``, records that expired before it, and records at or below a floor.
 
         Args:
             before_ms: Unix milliseconds.
-            count: about how many at most.
+            count: the approximate limit.
         """
 
     def health():
-        """Fire with texts and numbers that operators see; fail where it is ill.
+        """Fire with a dict of strings and numbers for operators; fail if the backend is unhealthy.
 
-        ``records`` is among them where that is cheap to count. A ``warning`` says in words that records may be lost, and the way
-        out; it is told in the log.
+        Include ``records`` if counting is cheap. A ``warning`` entry says that records may be lost and how to prevent it; it is
+        logged.
         """
 
 
 class ILoaderFactory(Interface):
-    """What a plug-in module exposes to add an origin: where keys come from that are read and are not in the cache."""
+    """Plug-in that adds a loader, which fetches missing keys from their origin (read-through)."""
 
     name = Attribute("str: the name in the configuration (loading.loader).")
 
     def loader(settings, reactor):  # noqa: N805
-        """Return the `ILoader` of one node.
+        """Return the `ILoader` for one node.
 
         Args:
             settings: the node's `hypercache.config.Settings`.
-            reactor: runs it.
+            reactor: the node's reactor.
 
         Raises:
-            ConfigurationError: the settings do not suffice; the text says what to do.
+            ConfigurationError: the settings are incomplete. The text says what to do.
         """
 
 
 class ILoader(Interface):
-    """Asks an origin for single keys."""
+    """Fetches single keys from an origin."""
 
     def load(store, key):  # noqa: N805
         """Return the value of a key, or a Deferred that fires with it.
 
-        It is called by the primary of the key's slot alone, and not again for a key before the last call is over. What takes
-        longer than ``loading.timeout`` is cancelled.
+        Only the primary of the key's slot calls this, and at most once at a time per key. A call that exceeds ``loading.timeout``
+        is cancelled. An exception is logged, and the client gets ``-LOADERR``.
 
         Args:
             store: the store's name.
             key: bytes.
 
         Returns:
-            Bytes; None where the origin has no such key; or a `hypercache.storage_tier.loading.read_through.Loaded`: the value and
-            how
-            long it is fresh. What is raised is told to the client as ``-LOADERR``, and stands in the log.
+            Bytes; None if the origin has no such key; or a `hypercache.storage_tier.loading.read_through.Loaded` with the value and
+            its time to live.
         """
 
     def close():
-        """The node stops: let go of connections."""
+        """Release connections: the node is stopping."""
 
 
 class IConflictResolver(Interface):
-    """Decides between two writes of a key that knew nothing of each other (docs/internals/replication.md, "Conflicts")."""
+    """Resolves a conflict between two concurrent writes of a key (docs/internals/replication.md, "Conflicts")."""
 
-    name = Attribute("str: the name that stores are made with: a letter, then letters, digits and any of ``_ . : -``.")
+    name = Attribute("str: the name used when creating a store: a letter, then letters, digits and any of ``_ . : -``.")
 
     def resolve(store, key, earlier, later):  # noqa: N805
-        """Return what is kept.
+        """Return the version to keep.
 
-        Each node that holds the key asks by itself, and all pass both in the same order. So the answer must depend on the arguments
-        alone: on no clock, no luck and nothing that one node knows. Where nodes come to different answers nevertheless, one of
-        these is kept everywhere. It is called in the reactor's thread, and must not wait for anything.
+        Each replica calls this independently, with the same arguments in the same order. The result must therefore depend only on
+        the arguments, not on a clock, randomness or local state. If replicas disagree anyway, one of their results wins everywhere.
+        The call runs in the reactor thread and must not block.
 
         Args:
             store: the store's name.
             key: bytes.
-            earlier: a `hypercache.changes.version_vectors.Version`: the one with the earlier stamp.
-            later: the other one.
+            earlier: the `hypercache.changes.version_vectors.Version` with the earlier stamp.
+            later: the version with the later stamp.
 
         Returns:
-            One of both, or a `Version` made of them, as in ``Version(b"value")``; of it value and deadline count. Where something
-            is raised, or returned that is no version, the later stamp is taken, and the log says so.
+            One of the two, or a new `Version`, such as ``Version(b"value")``, of which the value and the deadline are used. If the
+            resolver raises or returns anything else, the later version wins and the error is logged.
         """
 
 
 class IReplicator(Interface):
-    """Keeps the members of a cluster level."""
+    """Keeps the members of a cluster in sync."""
 
     def link_up(link):  # noqa: N805
-        """A member can be reached: tell it what it missed, then every change.
+        """Start replicating to a member: first the changes that it missed, then every new one.
 
         Args:
-            link: its `hypercache.net.peers.protocol.PeerLink`; what it said of itself is its ``greeting``, None of a base peer.
+            link: its `hypercache.net.peers.protocol.PeerLink`. ``greeting`` is the peer's Hello, or None for a base peer.
         """
 
     def link_down(link):  # noqa: N805
-        """The link is lost."""
+        """Stop replicating over a link that was lost."""
 
     def link_moved(old, new):  # noqa: N805
-        """Another link to the same member, which has not restarted, takes the old one's place: nothing was missed."""
+        """Switch to a new link to the same member. The member has not restarted, and has missed nothing."""
 
     def poke():
-        """Something may have been written: send it soon."""
+        """Schedule sending: a store may have changed."""
 
     def flush():
-        """Return a Deferred that fires when every member that can be reached has acknowledged all there was."""
+        """Return a Deferred that fires when every reachable member has acknowledged all changes so far."""

@@ -1,4 +1,4 @@
-"""The consistency levels of stores, as `Store.level` has them (docs/guide/stores.md)."""
+"""Consistency levels of stores: the values of `Store.level` (docs/guide/stores.md)."""
 
 from typing import Final
 

@@ -1,6 +1,6 @@
-"""Named limits. Each is a bound on memory, time or work; its unit is the last word of its name.
+"""Named limits on memory, time and work. The last word of each name is its unit.
 
-What an operator may want to change is a setting (``hypercache.config``) whose default stands here.
+Some are the defaults of settings (``hypercache.config``).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TRACE_MAX_HOPS: Final = 16
 TRACEPARENT_MAX_BYTES: Final = 512
 SIGNATURE_BYTES: Final = 16
 
-# RESP door (Redis's own figures where it has them)
+# Client port (the same values as Redis, if Redis has the limit)
 VALUE_MAX_BYTES: Final = 512 * MIB
 INLINE_MAX_BYTES: Final = 64 * KIB
 GLOB_PATTERN_MAX_BYTES: Final = 64 * KIB
@@ -40,38 +40,37 @@ OUTPUT_BUFFER_MAX_BYTES: Final = 256 * MIB
 # A reply of up to this size is never refused, however low the output limit is set.
 REPLY_UNCHECKED_BYTES: Final = 1 * MIB
 OUTPUT_PIECE_BYTES: Final = 256 * KIB
-# A client that reads as fast as it is written to gets so much at a time, and others their turn in between.
+# A client that reads as fast as the node writes gets this much at a time; other clients are served in between.
 OUTPUT_TURN_BYTES: Final = 2 * MIB
 OUTPUT_TURN_PAUSE_SECONDS: Final = 0.0005
-# A command that may take long runs for so long at a time, and others are served in between.
+# An incremental command runs for this long at a time; other clients are served in between.
 STEP_SECONDS: Final = 0.001
 STEP_PAUSE_SECONDS: Final = 0.001
-# Of a long string, so much is worked through at once, and more in a thread.
+# Up to this much of a large string is processed on the event loop; more goes to a thread.
 WORK_AT_ONCE_BYTES: Final = 512 * KIB
 OUTPUT_STALL_SECONDS: Final = 60.0
 CLIENTS_MAX_COUNT: Final = 10_000
-# What a program may have asked over one connection and not been answered yet (`hypercache.client`).
+# Pending requests per connection of the Python client (`hypercache.client`).
 CLIENT_REQUESTS_MAX_COUNT: Final = 100_000
 CLIENT_TIMEOUT_SECONDS: Final = 5.0
-# Of requests that a server does not read, behind what the system takes.
+# Request bytes that the client buffers, beyond the socket buffer, while a server does not read.
 CLIENT_UNREAD_MAX_BYTES: Final = 256 * MIB
-# Connections that a program has for single requests which may last: BLPOP, transactions that watch keys; and how many of them
-# stay open to a server when nobody needs them.
+# The client's dedicated connections, for BLPOP and for transactions with WATCH: the total, and the idle ones per server.
 CLIENT_SINGLE_MAX_COUNT: Final = 1000
 CLIENT_SINGLE_IDLE_COUNT: Final = 8
-# How a program's requests are tried again: the first pause, and the longest.
+# The client's retry backoff.
 CLIENT_RETRY_FIRST_SECONDS: Final = 0.01
 CLIENT_RETRY_MAX_SECONDS: Final = 0.25
-# From the port for clients to that for clients of Redis Cluster, where the settings do not say.
+# Default offset from the client port to the port for Redis Cluster clients.
 CLUSTER_CLIENTS_PORT_STEP: Final = 3000
 # How long a node waits for another one to release such a default port; then it fails to start.
 PORT_RELEASE_SECONDS: Final = 10.0
 READ_CHUNK_BYTES: Final = 32 * KIB
 TCP_KEEPALIVE_SECONDS: Final = 300
-# Clients beyond the bound that have not taken the word of that.
+# Clients over the limit that have not read their error reply yet.
 REFUSED_CLIENTS_MAX_COUNT: Final = 16
 
-# What is kept of the files that may be open: for operators, and for the node's own files, members and backends.
+# File descriptors reserved for the admin port, and for the node's own files, peers and backends.
 OPERATORS_MAX_COUNT: Final = 32
 OWN_DESCRIPTORS_COUNT: Final = 128
 
@@ -97,7 +96,7 @@ TLS_EXPIRY_WARNING_SECONDS: Final = 14 * 24 * 3600.0
 REPORTS_MAX_COUNT: Final = 100
 REPORTS_SECONDS: Final = 10.0
 FOREIGN_REPORTS_SECONDS: Final = 60.0
-# Of what fails all the time, how long after one line another one follows: about something else, and about the same.
+# Minimum interval between log lines about an ongoing outage: with a new reason, and with the same reason.
 OUTAGE_CHANGED_SECONDS: Final = 10.0
 OUTAGE_REPEATED_SECONDS: Final = 300.0
 DUTY_REPORTS_SECONDS: Final = 60.0
@@ -110,13 +109,13 @@ REQUESTS_MAX_COUNT: Final = 65_536
 REQUEST_ATTEMPTS_COUNT: Final = 3
 REQUEST_RETRY_FIRST_SECONDS: Final = 0.05
 REQUEST_RETRY_MAX_SECONDS: Final = 2.0
-# Where the buckets of durations end, from 100 ns to 100 s: ten a decade, each 1.28 times as long as the one before at most.
+# Upper bounds of the latency buckets, from 100 ns to 100 s: ten per decade, each at most 1.28 times the previous one.
 _LATENCY_STEPS: Final = (1, 1.25, 1.6, 2, 2.5, 3.15, 4, 5, 6.3, 8)
 LATENCY_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-7, 2) for step in _LATENCY_STEPS), 100.0)
 BATCH_MAX_COUNT: Final = 4096
 BATCH_MAX_BYTES: Final = 256 * KIB
 ANSWERS_DELAY_SECONDS: Final = 0.005
-# Where nothing more comes that takes an answer to several requests along, it waits so long; to so many requests it is.
+# A batched acknowledgement waits at most this long for other traffic to carry it, and covers at most this many requests.
 JOINT_ANSWERS_SECONDS: Final = 0.02
 JOINT_ANSWERS_COUNT: Final = 256
 STREAMS_MAX_COUNT: Final = 1024
@@ -126,8 +125,8 @@ STREAM_OUTBOX_MAX_COUNT: Final = 100
 STREAM_TURN_BYTES: Final = 64 * KIB
 STREAM_SHARE_BYTES: Final = 16 * KIB
 STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
-# Messages that exceed a frame, or are longer than this, travel in parts: how long one may be, and a part; how many may arrive over
-# one link at once; what those of all links may take together.
+# Fragmentation: the size above which a message is fragmented even if it fits into a frame; the largest message; the size of a
+# fragment; concurrent transfers per link; and the memory of all incoming transfers.
 TRANSFER_MIN_BYTES: Final = 16 * MIB
 TRANSFER_MAX_BYTES: Final = 1024 * MIB + 64 * KIB
 TRANSFER_PART_BYTES: Final = 256 * KIB
@@ -142,8 +141,8 @@ JOIN_TIMEOUT_SECONDS: Final = 5.0
 # FORWARD_TIMEOUT_SECONDS, so that a command that arrives meanwhile succeeds.
 FOUNDING_WAIT_SECONDS: Final = 4.0
 HEARTBEAT_INTERVAL_SECONDS: Final = 0.5
-# A node rests when nothing has happened for so long. It then wakes up once in so many seconds, and sends a member that it hears
-# anyway one heartbeat in so many, which tells its clock.
+# A node becomes idle after this long without activity. It then wakes up once per tick. To a member that it hears anyway it sends
+# only every nth heartbeat, which carries its clock.
 REST_AFTER_SECONDS: Final = 2.0
 REST_TICK_SECONDS: Final = 0.5
 REST_HEARTBEATS_COUNT: Final = 4
@@ -166,17 +165,17 @@ REPLICATION_WINDOW_BYTES: Final = 8 * MIB
 REPLICATION_OUTBOX_MAX_COUNT: Final = 100_000
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
-# Where so many keys wait, those that were set are told in one request: how many, and about how many bytes.
+# If at least this many keys are queued, their records are sent in batches of up to this many records and about this many bytes.
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
 REPLICATION_RUN_BYTES: Final = 64 * KIB
-# A value so long is not sent back to the replica that forwarded it; to keep a shorter one costs more time than to send it.
-# For how long the primary refers to what the replica keeps, and how much that keeps for one link.
+# A value of this size is not sent back to the replica that forwarded it; for a smaller one, keeping costs more than sending.
+# Then: how long the primary may refer to a kept value, and how much a replica keeps per link.
 KEPT_VALUE_MIN_BYTES: Final = 64 * KIB
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
-# A change of a value that is at least so long may travel as the command that made it. How much a store remembers of such commands,
-# and of one key; of how many keys a feed remembers what its peer has, and how long those keys may be.
+# A change to a value of this size may be replicated as a delta: the command that made it. Then: the operation log's size per store
+# and per key, and the number and length of the keys for which a feed remembers the peer's version.
 AMENDED_VALUE_MIN_BYTES: Final = 8 * KIB
 OPERATION_LOG_MAX_BYTES: Final = 16 * MIB
 OPERATION_LOG_KEY_MAX_BYTES: Final = 2 * MIB
@@ -187,7 +186,7 @@ ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
 TRANSACTION_MAX_BYTES: Final = 256 * MIB
 WATCHED_MISSING_MAX_BYTES: Final = 32 * MIB
 """Memory per store for watched keys that do not exist, about 120,000 keys. Beyond it, EXEC aborts for the oldest watches."""
-# For a member whose memory is full: how many keys are evicted in one turn, and how many may be due, by member and store.
+# Remote eviction for a full replica: keys per event-loop iteration, and pending evictions per member and store.
 REMOTE_EVICTION_SLICE_COUNT: Final = 64
 REMOTE_EVICTION_MAX_COUNT: Final = 4096
 REPLICATION_RETRY_FIRST_MS: Final = 200
@@ -202,39 +201,39 @@ VNODES_MAX_COUNT: Final = 4096
 # Slots, forwarding, anti-entropy
 REPLICAS_COUNT: Final = 3
 FORWARD_TIMEOUT_SECONDS: Final = 5.0
-# Of that, how long a command may wait for room at the node that runs it; then it is sent there again, so often at most.
+# A forwarded command waits at most this share of the timeout for capacity at its target. It is then sent again, at most this often.
 FORWARD_WAIT_SHARE: Final = 0.25
 FORWARD_WAITS_MAX_COUNT: Final = 64
 FORWARD_RETRY_FIRST_SECONDS: Final = 0.01
 FORWARD_RETRY_MAX_SECONDS: Final = 0.25
-# For so long after a change of the ring clients are not redirected: who has not heard of it would send them back.
+# Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.
 REDIRECT_DELAY_SECONDS: Final = 1.0
-# How long clients of Redis Cluster may take to ask each node for what one of them does for all.
+# The time in which a Redis Cluster client sends a keyless command to every node, although one node runs it for all.
 ASKED_OF_ALL_SECONDS: Final = 10.0
 FORWARD_BATCH_BYTES: Final = 1 * MIB
 FORWARD_REPLIES_BYTES: Final = 4 * MIB
 FORWARD_REPLIES_SLICE_BYTES: Final = 64 * KIB
-# About so many keys each node lists at once, of those that many are asked for.
+# Approximate number of keys per page when a node lists its share of a store.
 SHARE_KEYS_COUNT: Final = 1000
 FLUSH_AHEAD_MAX_SECONDS: Final = 86_400.0
 BLOCKED_SLICE_SECONDS: Final = 3.0
-"""How often a node looks again for clients that wait for keys, and for how long it asks another node at a time."""
+"""How often a node rechecks its blocked clients, and how long one remote wait lasts."""
 BLOCKED_SLICE_COUNT: Final = 64
 BLOCKED_PAUSE_SECONDS: Final = 0.002
-"""So many of these keys it looks at in one go, and rests so long before it looks at more."""
+"""A node rechecks this many keys at a time, and pauses this long between batches."""
 BLOCKED_PRIORITY_SECONDS: Final = 0.25
 """How long a command that removes data waits at most for blocked clients to be served first, e.g. by a node that has died."""
 
 EMPTYING_SLICE_COUNT: Final = 512
 FORWARDS_MAX_COUNT: Final = 65_536
-# What waits for other nodes: commands of up to a batch, and longer ones; one alone may be as long as it likes.
+# Bytes of forwarded commands in flight: those that fit into a batch, and larger ones. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB
 FORWARD_LONG_MAX_BYTES: Final = 1024 * MIB
 REPAIR_INTERVAL_SECONDS: Final = 10.0
 REBALANCE_BYTES_PER_SECOND: Final = 32 * MIB
 LEASE_SECONDS: Final = 2.0
 LEASE_GRANTS_WAITING_MAX_COUNT: Final = 4096
-# Keys whose latest change no majority holds yet, and answers that wait for one; at the bound commands are refused before they run.
+# Keys whose latest change no majority has yet, and replies that wait for one. At the limit, commands are refused before they run.
 QUORUM_KEYS_MAX_COUNT: Final = 100_000
 QUORUM_WAITERS_MAX_COUNT: Final = 65_536
 TAKEOVER_RETRY_SECONDS: Final = 0.5
@@ -245,37 +244,36 @@ QUORUM_DRAIN_POLL_SECONDS: Final = 0.001
 QUORUM_PAUSE_SECONDS: Final = 1.5
 # A replica stops waiting to catch up with a slot whose takeover has lasted for so many leases.
 QUORUM_STUCK_LEASES_COUNT: Final = 4
-# For so long all nodes must have been there before the first old deletion is forgotten.
+# Old tombstones are collected only after all nodes have been up for this long.
 QUORUM_WHOLE_SECONDS: Final = 600.0
-# Slots that are compared in one request; records that are written or told in one; such requests to one replica that are unanswered.
+# Slots per comparison request; records and bytes per batch.
 QUORUM_COMPARE_COUNT: Final = 1024
 QUORUM_BATCH_COUNT: Final = 256
 QUORUM_BATCH_BYTES: Final = 256 * KIB
-# What a message keeps free beside the longest value.
+# Space in a message that is reserved for everything but the largest value.
 QUORUM_FRAME_SPARE_BYTES: Final = 64 * KIB
-# Compiled code makes values of up to so much without a look at a store's bound (`PENDING_BATCH_BYTES` in
+# The compiled core creates values up to this size without checking a store's value limit (`PENDING_BATCH_BYTES` in
 # core/engine/forwarding.pxi).
 QUORUM_UNCHECKED_VALUE_BYTES: Final = 1 * MIB
 QUORUM_WINDOW_COUNT: Final = 8
 QUORUM_RETRY_SECONDS: Final = 0.05
-# Slots in one pull, so many that it tells of about so many keys and brings about so many bytes; pulls of one node at once; slots of
-# a replica that was away that are compared a tick.
+# One pull: its slots, and its approximate keys and bytes. Then: concurrent pulls per node, and slots compared per tick for a
+# replica that was offline.
 QUORUM_PULL_SLOTS_COUNT: Final = 64
 QUORUM_PULL_KEYS_COUNT: Final = 2000
 QUORUM_PULL_BYTES: Final = 1 * MIB
 QUORUM_PULLS_COUNT: Final = 4
 QUORUM_SWEEP_SLOTS_COUNT: Final = 128
-# Messages that wait until this node has applied what their sender has; for how long.
+# Messages that are held until this node has applied the sender's ring version, and for how long.
 QUORUM_HELD_MAX_COUNT: Final = 4096
 QUORUM_HELD_SECONDS: Final = 2.0
 QUORUM_EXPIRE_COUNT: Final = 256
-# What anti-entropy does at once, in records that are written or sent (four that are looked at count as one); how long it rests
-# then.
+# Records that anti-entropy writes or sends per slice (four that it only examines count as one), and the pause between slices.
 ANTI_ENTROPY_SLICE_COUNT: Final = 256
 ANTI_ENTROPY_REST_MIN_SECONDS: Final = 0.0005
 ANTI_ENTROPY_REST_MAX_SECONDS: Final = 0.01
-# Digests in one request, of about so many records; pulls of one peer at once, and that it may have served; slots in one pull, so
-# many that it brings about so many records; what one answer may want. A message of records always fits into a small frame.
+# One digest request: its digests and approximate records. Concurrent pulls from one peer, and served to one peer. Slots per pull,
+# chosen to bring about this many records. A message of records always fits into a small frame.
 ANTI_ENTROPY_DIGESTS_COUNT: Final = 128
 ANTI_ENTROPY_DIGESTS_RECORDS_COUNT: Final = 2048
 ANTI_ENTROPY_PULLS_COUNT: Final = 8
@@ -290,18 +288,18 @@ ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
 HANDOVER_RETRY_SECONDS: Final = 0.02
 HANDOVER_MAX_SECONDS: Final = 3.0
-# How often there is a look at whether something is due, and how long it rests between two parts of what is.
+# How often background repair checks for due work, and its pause between two steps.
 REPAIR_LOOK_SECONDS: Final = 0.25
 REPAIR_TICK_SECONDS: Final = 0.025
 REPAIR_RECORDS_COUNT: Final = 1024
-# Slots that are compared by one digest, where not more than `REPAIR_RECORDS_COUNT` records have changed in them.
+# Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
-# Such digests that a store remembers while it does not change.
+# Combined digests that a store caches while it does not change.
 JOINT_DIGESTS_MAX_COUNT: Final = 256
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_DOUBTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8
-# A deletion is remembered at least so long after all replicas were seen in sync.
+# A tombstone is kept at least this long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
 
 # Stores
@@ -309,21 +307,21 @@ DATABASES_COUNT: Final = 16
 STORES_MAX_COUNT: Final = 256
 TOMBSTONES_MAX_COUNT: Final = 1_000_000
 TOMBSTONE_TTL_SECONDS: Final = 24 * 3600.0
-# A version vector names so many nodes, those that wrote last.
+# A version vector keeps this many nodes: those that wrote last.
 VECTOR_NODES_MAX_COUNT: Final = 16
 EVICTION_SAMPLES_COUNT: Final = 5
 EVICTION_STEPS_PER_MS_COUNT: Final = 250
 EXPIRY_TICK_SECONDS: Final = 0.1
 EXPIRY_TICK_BUDGET_SECONDS: Final = 0.005
-# Background work in the stores: no client waits for longer than a step, and it takes a quarter of the time at most.
+# Store maintenance delays a client by at most one step, and uses at most 25 % of the time.
 TENDING_STEP_SECONDS: Final = 0.001
 TENDING_PAUSE_SECONDS: Final = 0.003
 
 # Storage tier
 STORAGE_BATCH_COUNT: Final = 512
 STORAGE_BATCH_MAX_BYTES: Final = 8 * MIB
-# Of records, what one statement to a server has at most: it must end within `storage.timeout`. A longer value goes in parts of so
-# many bytes; a Redis that allows no more than 1 MiB at once (proto-max-bulk-len) takes them, too.
+# Records and bytes per statement to a backend server, which must finish within `storage.timeout`. Larger values are written in
+# chunks, small enough for a Redis with a proto-max-bulk-len of 1 MiB.
 STORAGE_STATEMENT_COUNT: Final = 2048
 STORAGE_STATEMENT_BYTES: Final = 4 * MIB
 STORAGE_PART_BYTES: Final = 512 * KIB
@@ -331,10 +329,10 @@ STORAGE_FLUSH_SECONDS: Final = 0.005
 STORAGE_QUEUE_MAX_COUNT: Final = 1_000_000
 STORAGE_TIMEOUT_SECONDS: Final = 5.0
 STORAGE_RETRY_SECONDS: Final = 1.0
-# What a storage node refuses while it takes others is brought again at intervals that grow up to this, so many changes at once.
+# Changes that a storage node rejects while it accepts others are retried with a backoff up to this delay, this many at a time.
 STORAGE_REFUSED_SECONDS: Final = 300.0
 STORAGE_REFUSED_COUNT: Final = 64
-# A long value that changes in small steps is written whole to storage nodes no faster than this, and how far they may be behind.
+# A large value that changes in small steps is rewritten in full at most at this rate, within these intervals.
 STORAGE_LONG_PER_SECOND_BYTES: Final = 4 * MIB
 STORAGE_LONG_MIN_SECONDS: Final = 1.0
 STORAGE_LONG_MAX_SECONDS: Final = 30.0
@@ -348,20 +346,20 @@ STORAGE_FETCH_MAX_COUNT: Final = 4096
 STORAGE_WARM_UP_COUNT: Final = 256
 STORAGE_MEMBERS_SECONDS: Final = 0.5
 STORAGE_FETCHES_MAX_COUNT: Final = 65_536
-# Runs of commands that wait until the storage tier has taken something, and what they hold; more are refused at once.
+# Command batches that wait for space in the write-behind queue, and their size. Further ones are refused at once.
 STORAGE_WAITING_MAX_COUNT: Final = 4096
 STORAGE_WAITING_MAX_BYTES: Final = 256 * MIB
-# How long one may wait for a storage tier that takes something all the time, and never enough.
+# The longest wait for a storage tier that makes progress, but never enough.
 STORAGE_WAITING_MAX_SECONDS: Final = 60.0
-# How often those who wait are looked at, besides whenever the storage tier has taken something.
+# How often waiting commands are rechecked, in addition to each time the queue shrinks.
 STORAGE_WAITING_LOOK_SECONDS: Final = 0.1
-# What every storage node must have is compared in pieces of so many keys, and of so many slots: a fault costs one piece.
+# Backfill compares this many keys and slots at a time, so an error repeats only that much.
 STORAGE_COMPARED_COUNT: Final = 512
 STORAGE_COMPARED_SLOTS_COUNT: Final = 1024
-# How long a storage node may take for an answer that no client waits for. Asked again sooner, a busy one would only be busier.
+# Timeout for background requests to a storage node. Retrying sooner would only add load to a busy one.
 STORAGE_PATIENCE_SECONDS: Final = 60.0
 STORAGE_SCANS_COUNT: Final = 64
-# Of the queue's bound, what filling a storage node may take of it.
+# The share of the write-behind queue that backfill may use.
 STORAGE_FILLING_SHARE: Final = 0.5
 STORAGE_SCRIPT_COUNT: Final = 64
 STORAGE_SCRIPT_MAX_BYTES: Final = 1 * MIB
@@ -384,11 +382,11 @@ FILTER_RECENT_MAX_COUNT: Final = 100_000
 
 # Proxy
 NEAR_MAX_AGE_SECONDS: Final = 10.0
-# Keys that a node remembers to have given to one near cache, and changes of them that wait while the proxy does not read.
+# Keys that a node tracks per near cache, and invalidations that it queues while the proxy does not read.
 NEAR_TRACKED_MAX_COUNT: Final = 1_000_000
 NEAR_PENDING_MAX_COUNT: Final = 65_536
 NEAR_PUSH_RETRY_SECONDS: Final = 0.05
-# Keys that a node remembers for all its clients that track what they read (``tracking-table-max-keys``).
+# Keys that a node tracks for all clients with client-side caching (``tracking-table-max-keys``).
 TRACKED_KEYS_MAX_COUNT: Final = 1_000_000
 HEDGE_EXTRA_SHARE: Final = 0.05
 HEDGE_BURST_COUNT: Final = 16.0
@@ -415,19 +413,19 @@ LOADING_ERROR_MAX_BYTES: Final = 200
 
 # Local persistence
 PERSIST_SEGMENT_BYTES: Final = 64 * MIB
-# What is encoded and written at once; a larger turn takes several.
+# Bytes encoded and written at a time; more changes take several batches.
 PERSIST_BATCH_BYTES: Final = 1 * MIB
 PERSIST_PART_BYTES: Final = 8 * MIB
 # A record is one frame, however long its key is.
 PERSIST_RECORD_MAX_BYTES: Final = 2048 * MIB
 PERSIST_READ_BYTES: Final = 256 * KIB
-# The compiled core takes whole batches of up to so many bytes; longer ones are read one record at a time.
+# The compiled core loads batches up to this size in one call; larger ones are read record by record.
 PERSIST_WHOLE_BYTES: Final = 4 * MIB
 PERSIST_SYNC_SECONDS: Final = 1.0
 PERSIST_RETRY_SECONDS: Final = 1.0
 PERSIST_SNAPSHOTS: Final = ("3600 1", "300 100", "60 10000")
 PERSIST_SNAPSHOT_SYNC_BYTES: Final = 8 * MIB
-# A snapshot is encoded for so long at a time, and rests for so long in between.
+# A snapshot is encoded in slices of this length, with this pause between them.
 PERSIST_SLICE_SECONDS: Final = 0.001
 PERSIST_REST_SECONDS: Final = 0.002
 PERSIST_LOAD_SLICE_SECONDS: Final = 0.02
@@ -435,7 +433,7 @@ PERSIST_REWRITE_BYTES: Final = 64 * MIB
 PERSIST_REWRITE_PERCENT: Final = 100
 PERSIST_CHECK_SECONDS: Final = 1.0
 
-# Plug-ins: a call that holds the node up for so long is told of.
+# Plug-ins: a call that blocks the node for this long is logged.
 PLUGIN_SLOW_SECONDS: Final = 0.05
 
 # Tracing
@@ -448,13 +446,13 @@ TRACE_FLUSH_SECONDS: Final = 5.0
 RAFT_VOTERS_MAX_COUNT: Final = 7
 RAFT_MEMBERS_MAX_COUNT: Final = MAX_NODES_COUNT
 RAFT_APPEND_MAX_BYTES: Final = 1 * MIB
-# Few writes, of fewer bytes than that, wait for others while more are under way; for how long, and for how long once those are
-# answered.
+# While proposals are in flight, a batch smaller than this waits for more writes: at most this long, and this long after those in
+# flight have finished.
 RAFT_GATHER_BYTES: Final = 16 * KIB
 RAFT_GATHER_SECONDS: Final = 0.005
 RAFT_GATHER_AGAIN_SECONDS: Final = 0.0005
-# Followers that no majority needs are sent entries so late, or once these have so many bytes. A write waits as long where one
-# that is needed stalls.
+# Followers outside the fastest majority get entries after this delay, or once these reach this size. If a follower in that majority
+# stalls, a write is delayed by as much.
 RAFT_SPARED_SECONDS: Final = 0.01
 RAFT_SPARED_MAX_BYTES: Final = 64 * KIB
 RAFT_INFLIGHT_MAX_COUNT: Final = 128
@@ -470,7 +468,7 @@ RAFT_HEARTBEAT_SECONDS: Final = 0.1
 RAFT_ELECTION_SECONDS: Final = 1.0
 RAFT_SEGMENT_BYTES: Final = 16 * MIB
 RAFT_RECORD_BYTES: Final = 1 * MIB
-# What the loop writes into the page cache itself; a batch of more entries' bytes goes through the journal's thread.
+# Batches up to this size are written to the page cache on the event loop; larger ones by the I/O thread.
 RAFT_LOOP_WRITE_MAX_BYTES: Final = 256 * KIB
 RAFT_SNAPSHOT_SYNC_BYTES: Final = 8 * MIB
 RAFT_JOURNAL_JOBS_MAX_COUNT: Final = 1024
@@ -482,9 +480,9 @@ RAFT_DISK_RETRY_SECONDS: Final = 1.0
 RAFT_ANSWERS_MAX_COUNT: Final = 65_536
 RAFT_ANSWER_SECONDS: Final = 5.0
 RAFT_RESIGN_SECONDS: Final = 1.0
-# How long a change of a store of level quorum waits until the log knows of the nodes that have just started.
+# How long a change to a quorum store's definition waits until the log has the restarts of all linked nodes.
 STARTS_KNOWN_SECONDS: Final = 5.0
-# How long a node that stops waits for others to serve what it served.
+# How long a stopping node waits for other nodes to take over its slots.
 PARTING_SECONDS: Final = 2.0
 # A stopping node with the last complete copy of a slot waits this long for other replicas to catch up, and this long for one of
 # them to connect.
@@ -524,21 +522,21 @@ PLAN_REPORT_SECONDS: Final = 3.0
 
 # Scripts
 SCRIPT_MEMORY_BYTES: Final = 256 * MIB
-# What is taken between two looks at the memory.
+# Memory that a script may allocate between two checks of the limit.
 SCRIPT_MEMORY_SLACK_BYTES: Final = 64 * MIB
 LIBRARY_LOAD_SECONDS: Final = 0.5
-# Scripts that were evaluated, and never loaded.
+# Cached scripts that were run with EVAL and never loaded with SCRIPT LOAD.
 SCRIPTS_EVALUATED_MAX_COUNT: Final = 500
-# How often one runs on a store of level raft until its keys have stayed as they were meanwhile.
+# Attempts of a script on a raft store whose keys keep changing concurrently.
 SCRIPT_ATTEMPTS_MAX_COUNT: Final = 100
-# How long a script holds the loop up before it is set aside, and then each time.
+# How long a script blocks the event loop before it is first suspended, and how long each later slice runs.
 ASIDE_FIRST_SECONDS: Final = 0.02
 ASIDE_SLICE_SECONDS: Final = 0.01
 BUSY_SECONDS: Final = 5.0
 # How long a node that stops waits for a script that has written. After that it keeps nothing of the script.
 SCRIPT_STOP_SECONDS: Final = 20.0
 
-# Start and shutdown: how often a service manager hears that they go on, and for how long twistd waits for a daemon's start.
+# Start and shutdown: how often the service manager's timeout is extended, and how long twistd waits for a daemon to start.
 MANAGER_PATIENCE_SECONDS: Final = 10.0
 START_WATCHED_SECONDS: Final = 10.0
 # The event loop gives up after this many consecutive iterations that raise.
@@ -555,5 +553,5 @@ READY_REPORT_SECONDS: Final = 10.0
 DRAIN_SECONDS: Final = 10.0
 # A node that leaves the cluster stays a member for at most this long after it gave up its slots, to answer its clients.
 LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
-# Who reads nothing for so long of what waits for it is not waited for.
+# A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0

@@ -1,4 +1,4 @@
-"""The pytest fixture ``hypercache_node``: a node for the tests of programs that talk to a cache."""
+"""The pytest fixture ``hypercache_node``: a real node for testing applications."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _READY: Final = re.compile(r"ready: resp (\S+):(\d+),")
-_PATIENCE_SECONDS: Final = 60.0
+_TIMEOUT_SECONDS: Final = 60.0
 _RESET_SECONDS: Final = 5.0
-_LOOK_SECONDS: Final = 0.01
+_POLL_SECONDS: Final = 0.01
 _SHOWN_LINES: Final = 20
 
 _RESET: Final = (
@@ -32,10 +32,10 @@ _RESET: Final = (
 
 @dataclass(frozen=True)
 class RunningNode:
-    """Where a node is reached.
+    """The address of a node.
 
     Attributes:
-        host, port: for any Redis client.
+        host, port: the client port.
     """
 
     host: str
@@ -43,7 +43,7 @@ class RunningNode:
 
     @property
     def url(self) -> str:
-        """The same as a URL."""
+        """The address as a ``redis://`` URL."""
         return f"redis://{self.host}:{self.port}/0"
 
 
@@ -67,7 +67,7 @@ class _NodeProcess:
                 pass
             self.stop()
         self._start()
-        self._pristine = self._send_reset(_PATIENCE_SECONDS)
+        self._pristine = self._send_reset(_TIMEOUT_SECONDS)
         return self._node
 
     def stop(self) -> None:
@@ -99,15 +99,15 @@ class _NodeProcess:
 
 
 def _wait_for(process: subprocess.Popen[bytes], log: Path) -> RunningNode:
-    deadline = time.monotonic() + _PATIENCE_SECONDS
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while True:
-        said = log.read_text() if log.exists() else ""
-        ready = _READY.search(said)
+        output = log.read_text() if log.exists() else ""
+        ready = _READY.search(output)
         if ready is not None:
             return RunningNode(ready[1], int(ready[2]))
         if process.poll() is not None or time.monotonic() > deadline:
-            pytest.fail("the HyperCache node did not start:\n" + "\n".join(said.splitlines()[-_SHOWN_LINES:]))
-        time.sleep(_LOOK_SECONDS)
+            pytest.fail("the HyperCache node did not start:\n" + "\n".join(output.splitlines()[-_SHOWN_LINES:]))
+        time.sleep(_POLL_SECONDS)
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""Keys to slots: CRC16 of the key, or of its hash tag, modulo 16384, as Redis Cluster has it."""
+"""Hash slots, as in Redis Cluster: CRC16 of the key or of its hash tag, modulo 16384."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ if TYPE_CHECKING:
 SLOTS: Final = 16384
 SLOT_MASK: Final = SLOTS - 1
 BRACE: Final = ord("{")
-"""To look for a number takes bytes a tenth of the time that looking for bytes takes."""
+"""Searching bytes for an int is 10 times faster than searching for bytes."""
 
 _ALL: Final = tuple(range(SLOTS))
 
 
 class Placement(IntEnum):
-    """How a cluster's slots lie in its ring; agreed on when it is founded."""
+    """How slots are positioned on the ring. It is fixed when the cluster is founded."""
 
     SCATTERED = 0
-    """By a hash of each: neighbours have other nodes."""
+    """By a hash of the slot: adjacent slots have different nodes."""
     IN_ORDER = 1
-    """Side by side, so that a node has runs of them, which clients of Redis Cluster are told in few words."""
+    """In slot order, so that each node has contiguous ranges and CLUSTER SLOTS is short."""
 
 
 def slot_of(key: bytes) -> int:
-    """Return the slot of a key: of what stands between its first ``{`` and the next ``}``, where that is not empty, else of all."""
+    """Return the slot of a key. If the text between its first ``{`` and the next ``}`` is not empty, only that is hashed."""
     if BRACE in key:
         begin = key.index(BRACE) + 1
         end = key.find(b"}", begin)
@@ -39,12 +39,12 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) & SLOT_MASK
 
 
-# Many slots at once are a number that has a byte for each, 1 or 0: what holds for all of them is found by a few operations on
-# it, each of which takes microseconds. `int.bit_count` says how many they are.
+# A slot set is an int with one byte per slot, 1 or 0. Set operations are then bitwise operations that take microseconds, and
+# `int.bit_count` gives the size.
 
 
 def flags_of(slots: Iterable[int]) -> int:
-    """Return slots as a number."""
+    """Return the slot set of some slots."""
     flags = bytearray(SLOTS)
     for slot in slots:
         flags[slot] = 1
@@ -52,12 +52,12 @@ def flags_of(slots: Iterable[int]) -> int:
 
 
 def slots_in(flags: int) -> Iterator[int]:
-    """Yield the slots of a number, ascending."""
+    """Yield the slots of a slot set in ascending order."""
     return compress(_ALL, flags.to_bytes(SLOTS)) if flags else iter(())
 
 
 def numbered(slots: Iterable[int]) -> bytes:
-    """Return slots as messages name many: u16 each, big endian."""
+    """Encode slots for a message: a big-endian u16 each."""
     numbers = array("H", slots)
     if sys.byteorder == "little":
         numbers.byteswap()
@@ -65,7 +65,7 @@ def numbered(slots: Iterable[int]) -> bytes:
 
 
 def numbers_in(data: bytes) -> array[int]:
-    """Return the slots of such bytes; half of one at the end is left out."""
+    """Decode the slots that `numbered` encoded. A trailing odd byte is ignored."""
     numbers = array("H", data[: len(data) & ~1])
     if sys.byteorder == "little":
         numbers.byteswap()

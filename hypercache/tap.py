@@ -1,4 +1,4 @@
-"""``twistd hypercache ROLE``: options to settings to a service."""
+"""The ``twistd hypercache ROLE`` plug-in: parses the options, reads the settings and builds the service."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _DEFAULTS = Settings()
 
 
 class NodeOptions(usage.Options):
-    """The options of every role."""
+    """Options common to all roles."""
 
     # The defaults are in the texts only: an option that is not given must not override the configuration file.
     optParameters = [  # noqa: RUF012 - required by usage.Options
@@ -57,11 +57,11 @@ class NodeOptions(usage.Options):
         self["set"].append(override)
 
     def postOptions(self) -> None:
-        """Make the settings; what is wrong with them is said when the role is known (`makeService`)."""
+        """Read the settings. `makeService` reports their errors, once the role is known."""
         self["settings"] = self.read()
 
     def read(self) -> Reading:
-        """Return the settings as they are written now."""
+        """Read the current settings from the file, the environment and the options."""
         options = [
             ("--resp", "resp.listen", self["resp"]),
             ("--listen", "cluster.listen", self["listen"]),
@@ -76,16 +76,16 @@ class NodeOptions(usage.Options):
 
 
 class Options(usage.Options):
-    """The roles."""
+    """One subcommand per role."""
 
-    subCommands = [  # noqa: RUF012 - as usage.Options wants it
+    subCommands = [  # noqa: RUF012 - required by usage.Options
         ["node", None, NodeOptions, "Cache node: stores keys and serves Redis clients"],
         ["proxy", None, NodeOptions, "Proxy: a single endpoint for the cluster; requires --join"],
         ["storage", None, NodeOptions, "Storage node: persists keys in LMDB, Redis or PostgreSQL"],
     ]
 
     def postOptions(self) -> None:
-        """Insist on a role."""
+        """Require a role."""
         if self.subCommand is None:
             raise usage.UsageError("name a role: twistd hypercache node")
 
@@ -94,7 +94,7 @@ class Options(usage.Options):
 def makeService(options: Options) -> IService:
     """Return the service of the chosen role."""
     hold_signals()
-    # Not before the role is known: importing a node's parts costs half a second, which --help need not pay.
+    # Imported late: a node's modules take half a second to import, which --help should not pay.
     from twisted.internet import reactor
 
     from hypercache.net.reactor.epoll import lean_reactor
@@ -106,29 +106,29 @@ def makeService(options: Options) -> IService:
     given: NodeOptions = options.subOptions
     reading: Reading = given["settings"]
     name = options.subCommand or "node"
-    faults = faults_of(reading, name, reactor)
-    if faults:
-        raise SystemExit("\n".join(f"hypercache: {fault}" for fault in faults))
+    errors = faults_of(reading, name, reactor)
+    if errors:
+        raise SystemExit("\n".join(f"hypercache: {problem}" for problem in errors))
     for remark in reading.remarks:
         _log.warn("{remark}", remark=remark)
     role: Any = _role(name)
 
     def read() -> Settings:
         reading = given.read()
-        faults = faults_of(reading, name, reactor)
-        if faults:
-            raise ConfigurationError("; ".join(faults))
+        errors = faults_of(reading, name, reactor)
+        if errors:
+            raise ConfigurationError("; ".join(errors))
         return reading.settings
 
-    # Before twistd adds the observer that writes.
+    # Must precede the observer with which twistd writes the log.
     globalLogPublisher.addObserver(mark_traced)
     make_time_steady(reactor)
     stop_once(reactor)
 
     def make(settings: Settings) -> Role:
-        # Where twistd does not run it, a program does, which has sockets of its own.
-        made: Role = role(settings, lean_reactor(reactor, alone=options.parent is not None))
-        return made
+        # Without twistd as the parent, the node is embedded in a program that has sockets of its own.
+        service: Role = role(settings, lean_reactor(reactor, alone=options.parent is not None))
+        return service
 
     try:
         return Launch(make, reading.settings, read, reactor, options.parent)
@@ -137,7 +137,7 @@ def makeService(options: Options) -> IService:
 
 
 def _role(name: str) -> Callable[[Settings, Any], Role]:
-    """Return the service of a role, importing no other's parts."""
+    """Return the service class of a role, without importing the other roles."""
     if name == "storage":
         from hypercache.roles.storage import StorageService
 

@@ -1,4 +1,4 @@
-"""The version of HyperCache that this is."""
+"""The package version."""
 
 from typing import Final
 

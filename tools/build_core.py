@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Builds `hypercache.core._compiled`; nothing happens where it stands there already, of these sources.
+"""Builds `hypercache.core._compiled`, unless a build of the same sources and flags exists.
 
-A folder gets either the module or `not_built.txt`, which says in one line why there is none. Cython has to be installed. CC,
-CPPFLAGS, CFLAGS and LDFLAGS are heeded as everywhere.
+The target folder gets either the module or `not_built.txt` with a one-line reason. Cython must be installed. CC, CPPFLAGS, CFLAGS
+and LDFLAGS are honored.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ NOTE = "not_built.txt"
 SOURCES = {".pyx", ".pxi", ".pxd", ".c", ".h"}
 COMPILERS = ("cc", "gcc", "clang")
 CYTHON = ["-3", "--line-directives", "-X", "boundscheck=False", "--module-name", "hypercache.core._compiled"]
-# Characters are signed, and products are rounded before they are added, on every processor: as Python has it.
+# Signed chars and no fused multiply-add, so that results equal Python's on every processor.
 ALWAYS = ["-shared", "-fPIC", "-fvisibility=hidden", "-fsigned-char", "-ffp-contract=off"]
-# Numbers wrap around, as in Python itself: a check for overflow is never optimised away.
+# Signed overflow wraps, as in CPython's own build, so that overflow checks are not optimized away.
 FAST = ["-O3", "-DNDEBUG", "-fwrapv"]
 QUICK = ["-O0", "-fwrapv"]
-# With a library of its own, the second sanitizer writes its reports where it is told to.
-WATCHFUL = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
-WATCHFUL += ["-static-libubsan", "-Wl,--exclude-libs,libubsan.a"]
-LEFT_OUT = os.EX_UNAVAILABLE
+# UBSan honors log_path only if it is linked statically.
+SANITIZE = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
+SANITIZE += ["-static-libubsan", "-Wl,--exclude-libs,libubsan.a"]
+UNAVAILABLE = os.EX_UNAVAILABLE
 
 
 class CannotBuildError(Exception):
-    """This machine lacks what it takes."""
+    """The machine lacks a compiler, headers or sanitizers."""
 
 
 class FailedError(Exception):
-    """The sources do not compile here.
+    """Compilation failed.
 
     Args:
         reason: one line.
-        output: all that the compiler said.
+        output: the compiler's full output.
     """
 
     def __init__(self, reason: str, output: str) -> None:
@@ -54,15 +54,15 @@ class FailedError(Exception):
 
 
 def build(folder: Path, own_flags: list[str]) -> None:
-    """Put the module into a folder, or the reason why there is none.
+    """Build the module into a folder, or write the reason why that failed.
 
     Args:
-        folder: where it goes.
-        own_flags: how the C compiler optimises and checks.
+        folder: the target.
+        own_flags: the optimization and sanitizer flags.
 
     Raises:
-        CannotBuildError: this machine lacks what it takes.
-        FailedError: it does not compile.
+        CannotBuildError: the machine lacks a tool.
+        FailedError: compilation failed.
     """
     module = folder / f"{NAME}{sysconfig.get_config_var('EXT_SUFFIX')}"
     note = folder / NOTE
@@ -75,7 +75,7 @@ def build(folder: Path, own_flags: list[str]) -> None:
                     shutil.copy(known, module)
                 break
         else:
-            # What is there is of other sources: nobody is to run it by mistake.
+            # Remove the stale module first, so that a failed build cannot leave it in use.
             module.unlink(missing_ok=True)
             compile_into(module, given, mark)
     except (CannotBuildError, FailedError) as error:
@@ -85,7 +85,7 @@ def build(folder: Path, own_flags: list[str]) -> None:
 
 
 def compile_into(module: Path, given: list[str], mark: str) -> None:
-    """Make the module; it appears once it is whole, and nodes that run an older one keep that."""
+    """Compile the module and move it into place atomically. Running nodes keep the old one."""
     compiler = find_compiler()
     wait = "under a minute" if "-O0" in given else "2 to 4 minutes"
     sys.stdout.write(f"Compiling the core with Cython and {compiler[0]}. This takes {wait}, once per change.\n")
@@ -104,13 +104,13 @@ def compile_into(module: Path, given: list[str], mark: str) -> None:
 
 
 def fingerprint(given: list[str]) -> str:
-    """Return what tells one build from another: of which sources it is, and how it was made."""
+    """Return a string that identifies a build by its sources and flags."""
     made = [CYTHON, variable("CC"), given, variable("LDFLAGS")]
     return f"{sources_mark()}{hashlib.sha256(repr(made).encode()).hexdigest()}"
 
 
 def sources_mark() -> str:
-    """Return what every module of these sources holds."""
+    """Return the hash of the sources, which is embedded in every module built from them."""
     digest = hashlib.sha256()
     for path in sorted(CORE.rglob("*")):
         if path.suffix in SOURCES and path.name != f"{NAME}.c":
@@ -119,29 +119,29 @@ def sources_mark() -> str:
 
 
 def flags() -> list[str]:
-    """Return what the C compiler is given in any case, and what the user has it given."""
+    """Return the fixed compiler flags and those from the environment."""
     headers = [f"-I{folder}" for folder in header_folders()]
-    # The user's headers come first: for another processor, Python's are others than here.
+    # The user's include paths come first: cross-compiling needs the target's Python headers.
     return [*ALWAYS, *variable("CPPFLAGS"), *headers, f"-I{CORE}", *variable("CFLAGS")]
 
 
 def header_folders() -> list[str]:
-    """Return where Python's headers should be."""
+    """Return the directories of Python's headers."""
     return sorted({sysconfig.get_path("include"), sysconfig.get_path("platinclude")})
 
 
 def find_sanitizers() -> None:
-    """See that the C compiler has what `WATCHFUL` asks for.
+    """Check that the C compiler supports the sanitizer flags.
 
     Raises:
-        CannotBuildError: it has not, or cannot build any core.
+        CannotBuildError: it does not, or there is no compiler.
     """
     compiler = find_compiler()
     with tempfile.TemporaryDirectory(prefix="hypercache-core-") as scratch:
         source = Path(scratch) / "empty.c"
         source.write_text("int nothing;\n")
         try:
-            run([*compiler, *ALWAYS, *WATCHFUL, str(source), "-o", str(source.with_suffix(".so"))], compiler[0])
+            run([*compiler, *ALWAYS, *SANITIZE, str(source), "-o", str(source.with_suffix(".so"))], compiler[0])
         except FailedError as error:
             raise CannotBuildError(f"{compiler[0]} has no sanitizers: {error}") from None
 
@@ -186,7 +186,7 @@ def run(command: list[str], name: str) -> None:
     output = done.stdout + done.stderr
     if done.returncode:
         lines = [line.strip() for line in output.splitlines() if line.strip()]
-        # Of the C compiler, then of Cython, then of whatever else was run.
+        # Prefer an error line of the C compiler, then one of Cython, then any line.
         causes = [line for pattern in (r".*\berror: ", r"\S+:\d+:\d+: ", "") for line in lines if re.match(pattern, line)]
         cause = causes[0] if causes else f"exit status {done.returncode}"
         raise FailedError(f"{name} failed: {cause}", output)
@@ -194,21 +194,21 @@ def run(command: list[str], name: str) -> None:
 
 
 def main() -> int:
-    """Return 1 where the sources do not compile, `LEFT_OUT` where the machine lacks what tests with sanitizers take."""
+    """Return 1 if compilation fails, and `UNAVAILABLE` if sanitizers are requested but unavailable."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("folder", nargs="?", type=Path, default=CORE, help="where the module goes; default: beside its sources")
-    parser.add_argument("--sanitize", action="store_true", help="have it watch its memory and its arithmetic, for tests")
+    parser.add_argument("folder", nargs="?", type=Path, default=CORE, help="target folder; default: the source folder")
+    parser.add_argument("--sanitize", action="store_true", help="build with AddressSanitizer and UBSan, for tests")
     parser.add_argument("--quick", action="store_true", help="do not optimize: builds faster, runs slower")
     arguments = parser.parse_args()
     arguments.folder.mkdir(parents=True, exist_ok=True)
     try:
         if arguments.sanitize:
             find_sanitizers()
-        build(arguments.folder, WATCHFUL if arguments.sanitize else QUICK if arguments.quick else FAST)
+        build(arguments.folder, SANITIZE if arguments.sanitize else QUICK if arguments.quick else FAST)
     except CannotBuildError as error:
         if arguments.sanitize:
             sys.stderr.write(f"Tests under sanitizers are left out: {error}\n")
-            return LEFT_OUT
+            return UNAVAILABLE
         sys.stderr.write(f"HyperCache runs in Python alone, and slower: its core was not built: {error}\n")
         return 0
     except FailedError as error:

@@ -1,4 +1,4 @@
-"""Finds plug-ins in `hypercache.plugins`, checks them, and makes what a node is composed of."""
+"""Discovery, validation and loading of the plug-ins in `hypercache.plugins`."""
 
 from hypercache.plugin_loader.handlers import plugin_handlers
 from hypercache.plugin_loader.loading import Plugin, Plugins, complaint, load_plugins, log_plugins

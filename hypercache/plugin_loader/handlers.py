@@ -1,4 +1,4 @@
-"""What the message handler factories among the plug-ins make for one node."""
+"""Creation of the message handlers of plug-ins."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ def plugin_handlers(plugins: Plugins, services: Services) -> list[Any]:
     handlers: list[Any] = []
     for factory in plugins.handler_factories:
         try:
-            handlers += _made(factory, services)
+            handlers += _checked_handlers(factory, services)
         except Exception as error:
-            what = str(error) if isinstance(error, PluginError) else f"{type(error).__name__}: {error}"
-            reason = f"the plug-in {factory.name} makes no handlers: {what}"
+            detail = str(error) if isinstance(error, PluginError) else f"{type(error).__name__}: {error}"
+            reason = f"the plug-in {factory.name} makes no handlers: {detail}"
             if services.settings.plugins.strict:
                 raise PluginError(reason) from error
             _log.failure("{reason}", reason=reason)
     return handlers
 
 
-def _made(factory: Any, services: Services) -> list[Any]:
+def _checked_handlers(factory: Any, services: Services) -> list[Any]:
     handlers = list(factory.handlers(services))
     free = {cls.TYPE for cls in factory.messages}
     for handler in handlers:

@@ -1,4 +1,4 @@
-"""From the plug-in package to what a node is composed of."""
+"""Loads the plug-in package into a `Plugins` registry."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-# What the decorator `hypercache.resp.table.command` makes is a plug-in as it stands; that package is pure, and knows no interface.
+# Makes `@command` functions plug-ins. It is declared here because the resp package must not import zope.
 classImplements(Command, IPlugin, IRESPCommand)
 
 
 class Plugin(msgspec.Struct, frozen=True):
-    """A plug-in, or a module in which there is none."""
+    """Description of a plug-in, or of a module that yielded none."""
 
-    name: str  # its name; a module's where it is one that failed as a whole
-    interface: str  # what it is; empty where that is not known
+    name: str  # the module's name if the whole module failed
+    interface: str  # empty if unknown
     module: str
     file: str
-    # `distribution`, `version`: what it was installed with; empty where that is not known.
+    # The distribution that installed it, and its version; empty if unknown.
     distribution: str
     version: str
-    reason: str = ""  # why it is left out; empty where it is not, or where the settings say so
+    reason: str = ""  # why it failed to load; empty if it is loaded or disabled
 
 
 class Plugins(msgspec.Struct, frozen=True):
@@ -56,9 +56,9 @@ class Plugins(msgspec.Struct, frozen=True):
 
     found: tuple[Plugin, ...] = ()
     failed: tuple[Plugin, ...] = ()
-    disabled: tuple[Plugin, ...] = ()  # those that the settings leave out
-    schema: Schema = SCHEMA  # HyperCache's messages and theirs
-    messages: tuple[type[Message], ...] = ()  # theirs alone
+    disabled: tuple[Plugin, ...] = ()  # disabled by the settings
+    schema: Schema = SCHEMA  # built-in and plug-in messages
+    messages: tuple[type[Message], ...] = ()  # plug-in messages only
     handler_factories: tuple[Any, ...] = ()  # `IMessageHandlerFactory` objects
     auth_providers: dict[str, Any] = {}  # `IAuthProviderFactory` objects, by name
     layers: tuple[Any, ...] = ()  # `IFrameLayerFactory` objects
@@ -70,7 +70,7 @@ class Plugins(msgspec.Struct, frozen=True):
 
     @property
     def capabilities(self) -> int:
-        """The bits of Hello that the layers add."""
+        """The Hello capability bits of the frame layers."""
         bits = 0
         for layer in self.layers:
             bits |= layer.capability
@@ -78,10 +78,10 @@ class Plugins(msgspec.Struct, frozen=True):
 
 
 def load_plugins(settings: PluginSettings) -> Plugins:
-    """Find, import and check all plug-ins.
+    """Find, import and validate all plug-ins.
 
-    They are taken by module name, and in the module's own order. If two conflict, the first is taken. Raises PluginError, naming
-    all that failed, if the settings are strict.
+    They are loaded by module name, then in definition order. If two conflict, the first wins. With strict settings, raises a
+    PluginError that names all that failed.
     """
     findings = _Findings(settings.disabled)
     for module in plugin_modules(hypercache.plugins, settings.disabled):
@@ -108,12 +108,12 @@ def load_plugins(settings: PluginSettings) -> Plugins:
 
 
 def complaint(plugin: Plugin) -> str:
-    """Return why a plug-in is left out, as a sentence."""
+    """Return a sentence that says why a plug-in is not loaded."""
     return f"the plug-in {plugin.name} ({plugin.file}) is left out: {plugin.reason}"
 
 
 def log_plugins(plugins: Plugins) -> None:
-    """Log what is used and what is left out."""
+    """Log the plug-ins that were loaded and those that failed."""
     for plugin in plugins.found:
         _log.info("plug-in {name} ({interface}) from {module}", name=plugin.name, interface=plugin.interface, module=plugin.module)
     for plugin in plugins.failed:
@@ -121,14 +121,14 @@ def log_plugins(plugins: Plugins) -> None:
 
 
 class _Findings:
-    """What was found so far."""
+    """The results of loading so far."""
 
-    def __init__(self, left_out: Collection[str]) -> None:
+    def __init__(self, disabled_names: Collection[str]) -> None:
         self.admission = Admission()
         self.found: list[Plugin] = []
         self.failed: list[Plugin] = []
         self.disabled: list[Plugin] = []
-        self._left_out = left_out
+        self._disabled_names = disabled_names
 
     def add(self, module: PluginModule) -> None:
         if module.reason:
@@ -144,7 +144,7 @@ class _Findings:
                 self.failed.append(_described(module, reason=reason))
 
     def _add_object(self, module: PluginModule, name: str, candidate: Any, interfaces: list[Any]) -> None:
-        if name in self._left_out:
+        if name in self._disabled_names:
             self.disabled += [_described(module, name, interface) for interface in interfaces or [None]]
         elif not IPlugin.providedBy(candidate):
             self.failed.append(_described(module, name, interfaces[0], "it does not provide twisted.plugin.IPlugin"))
@@ -161,13 +161,13 @@ class _Findings:
 
 
 def _candidates(namespace: dict[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:
-    """Yield what in a module looks like a plug-in: its name, itself, and what it may be; each object once."""
+    """Yield the name, object and interfaces of each plug-in candidate in a module, once per object."""
     seen: set[int] = set()
     for attribute, candidate in list(namespace.items()):
         interfaces = [interface for interface in INTERFACES if interface.providedBy(candidate)]
         if not (interfaces or IPlugin.providedBy(candidate)) or id(candidate) in seen:
             continue
-        # A subcommand comes with its container; HyperCache's own commands may be imported to be used.
+        # A subcommand is registered with its container, and a module may import built-in commands to call them.
         if isinstance(candidate, Command) and (
             "|" in candidate.name or candidate.function.__module__.startswith("hypercache.resp.")
         ):
@@ -179,7 +179,7 @@ def _candidates(namespace: dict[str, Any]) -> Iterator[tuple[str, Any, list[Any]
 def _name_of(candidate: Any) -> str:
     try:
         name = candidate.name
-    except Exception:  # noqa: BLE001 - it may be a property, which may do anything
+    except Exception:  # noqa: BLE001 - a property may raise anything
         return ""
     return name if isinstance(name, str) else ""
 

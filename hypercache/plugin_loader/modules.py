@@ -1,9 +1,9 @@
-"""The modules of the plug-in package: found, imported, and named where that fails.
+"""Finds and imports the modules of the plug-in package, and reports import errors.
 
-The rules are those of `twisted.plugin`: a module anywhere on the package's path, and in it the objects that provide `IPlugin`. Its
-``getPlugins`` is not used, for two reasons: it only logs what cannot be imported, and it believes a ``dropin.cache`` by the age of
-files, which installers that keep the time of a file defeat, in a directory that is often not writable. A node needs every plug-in
-at its start, so there is nothing that a cache could save it.
+The rules are those of `twisted.plugin`: any module on the package's path, and in it the objects that provide `IPlugin`. Its
+``getPlugins`` is not used, for two reasons. It only logs import errors. And it validates ``dropin.cache`` by modification time,
+which fails with installers that preserve file times, in a directory that is often read-only. A node imports every plug-in at
+start-up, so a cache would save nothing.
 """
 
 from __future__ import annotations
@@ -30,32 +30,32 @@ class PluginModule(msgspec.Struct, frozen=True):
 
     name: str
     file: str
-    # `distribution`, `version`: what it was installed with; empty where nothing says so.
+    # The distribution that installed it, and its version; empty if unknown.
     distribution: str = ""
     version: str = ""
-    namespace: dict[str, Any] | None = None  # what it holds; None where it was not imported
-    reason: str = ""  # why not; empty where it was not to be
+    namespace: dict[str, Any] | None = None  # its globals; None if it was not imported
+    reason: str = ""  # why the import failed; empty if it is disabled
 
 
-class _Place(msgspec.Struct, frozen=True):
-    """Where a module lies: the directory of its plug-in package, and the file."""
+class _Location(msgspec.Struct, frozen=True):
+    """The plug-in directory and the file of a module."""
 
     directory: str
     file: str
 
 
 def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[PluginModule]:
-    """Import a package's modules, except ``disabled`` ones. Returns all by name; what Python imports comes before its namesakes."""
+    """Import a package's modules, except ``disabled`` ones. Return all, sorted by name; a shadowed module follows its namesake."""
     found: list[PluginModule] = []
-    places = _places(package)
-    owners = _Owners(package.__name__) if places else None
-    for short_name, candidates in sorted(places.items()):
+    locations = _places(package)
+    owners = _Owners(package.__name__) if locations else None
+    for short_name, candidates in sorted(locations.items()):
         name = f"{package.__name__}.{short_name}"
         first, *others = candidates
-        for place in candidates:
-            distribution, version = owners.of(place) if owners is not None else ("", "")
-            module = PluginModule(name, place.file, distribution, version)
-            if place in others:
+        for location in candidates:
+            distribution, version = owners.of(location) if owners is not None else ("", "")
+            module = PluginModule(name, location.file, distribution, version)
+            if location in others:
                 module = msgspec.structs.replace(module, reason=f"{first.file} has the same name and comes first")
             elif short_name not in disabled:
                 module = _imported(module)
@@ -63,8 +63,8 @@ def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[Plugi
     return found
 
 
-def _places(package: ModuleType) -> dict[str, list[_Place]]:
-    places: dict[str, list[_Place]] = {}
+def _places(package: ModuleType) -> dict[str, list[_Location]]:
+    locations: dict[str, list[_Location]] = {}
     seen: set[str] = set()
     for directory in package.__path__:
         resolved = os.path.realpath(directory)
@@ -74,20 +74,20 @@ def _places(package: ModuleType) -> dict[str, list[_Place]]:
         for finder, short_name, _ in pkgutil.iter_modules([directory]):
             spec = finder.find_spec(f"{package.__name__}.{short_name}", None)
             file = spec.origin if spec is not None and spec.origin is not None else directory
-            places.setdefault(short_name, []).append(_Place(directory, file))
-    return places
+            locations.setdefault(short_name, []).append(_Location(directory, file))
+    return locations
 
 
 def _imported(module: PluginModule) -> PluginModule:
     try:
         namespace = vars(importlib.import_module(module.name))
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever a plug-in raises is its own fault, and no other's
-        return msgspec.structs.replace(module, reason=f"it cannot be imported: {_explained(error)}")
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - one plug-in must not break the others
+        return msgspec.structs.replace(module, reason=f"it cannot be imported: {_describe_error(error)}")
     return msgspec.structs.replace(module, namespace=namespace)
 
 
-def _explained(error: BaseException) -> str:
-    """Return what happened, and at which line."""
+def _describe_error(error: BaseException) -> str:
+    """Return an import error with its file and line."""
     text = f"{type(error).__name__}: {error}"
     frames = traceback.extract_tb(error.__traceback__)
     if isinstance(error, SyntaxError) or not frames:
@@ -96,7 +96,7 @@ def _explained(error: BaseException) -> str:
 
 
 class _Owners:
-    """Which distribution a module of a package was installed with."""
+    """Maps a package's modules to the distributions that installed them."""
 
     def __init__(self, package: str) -> None:
         self._inside = package.replace(".", "/") + "/"
@@ -104,25 +104,25 @@ class _Owners:
         self._files: dict[str, Distribution] = {}
         self._roots: dict[str, Distribution] = {}
         for distribution in distributions():
-            # Most distributions have nothing to do with it, and to parse all their lists takes a tenth of a second.
+            # Most distributions are unrelated, and parsing all their file lists takes 100 ms.
             record = distribution.read_text("RECORD") or ""
             if self._inside in record or _PATH_FILE in record:
-                self._note(distribution)
+                self._index(distribution)
 
-    def of(self, place: _Place) -> tuple[str, str]:
-        """Return name and version of a module's distribution; empty where none is known."""
+    def of(self, place: _Location) -> tuple[str, str]:
+        """Return the name and version of a module's distribution; empty strings if unknown."""
         owner = self._files.get(os.path.realpath(place.file))
         if owner is None:
             root = Path(os.path.realpath(place.directory)).parents[self._depth - 1]
             owner = self._roots.get(str(root))
         return (owner.name, owner.version) if owner is not None else ("", "")
 
-    def _note(self, distribution: Distribution) -> None:
+    def _index(self, distribution: Distribution) -> None:
         for file in distribution.files or ():
             if file.as_posix().startswith(self._inside):
                 self._files.setdefault(os.path.realpath(str(distribution.locate_file(file))), distribution)
             elif file.suffix == _PATH_FILE:
-                # An editable install: its files stay where they are, and a line of this one names the place.
+                # An editable install: the .pth file names the source directory.
                 for root in _lines(Path(str(distribution.locate_file(file)))):
                     self._roots.setdefault(os.path.realpath(root), distribution)
 

@@ -1,4 +1,4 @@
-"""Which plug-ins hold their node up: all that a node does, it does in one thread, and what they do is not limited in time."""
+"""Detection of slow plug-in calls. A node has one thread, so a slow call blocks all clients."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ class SlowCalls(msgspec.Struct):
     """The calls of one plug-in that took `PLUGIN_SLOW_SECONDS` or more."""
 
     count: int = 0
-    longest: float = 0.0  # how long the longest took, in seconds
-    silent_until: float = 0.0  # when the log hears of the next, by the reactor's clock
+    longest: float = 0.0  # in seconds
+    silent_until: float = 0.0  # no warning before this time of the reactor's clock
 
 
 class Stopwatch:
-    """Takes the time of what plug-ins do in the reactor's thread; counts what takes long, and says so in the log now and then."""
+    """Times plug-in calls on the reactor thread, counts the slow ones, and logs them at a limited rate."""
 
     def __init__(self, clock: Any, timer: Callable[[], float] = time.perf_counter) -> None:
-        self.slow: dict[str, SlowCalls] = {}  # by the plug-in's name, once it was slow
+        self.slow: dict[str, SlowCalls] = {}  # by plug-in name, after its first slow call
         self._clock = clock
-        self._timer = timer  # returns seconds that never go back, to measure with
+        self._timer = timer  # a monotonic clock, in seconds
 
     def over(self, plugins: Plugins) -> Plugins:
-        """Return plug-ins whose commands, eviction policies and conflict resolvers are watched."""
+        """Return the plug-ins with their commands, eviction policies and conflict resolvers timed."""
         return msgspec.structs.replace(
             plugins,
             commands=tuple(self._command(each) for each in plugins.commands),
@@ -48,7 +48,7 @@ class Stopwatch:
         )
 
     def watched(self, interface: Any, plugin: Any, name: str) -> Any:
-        """Return a stand-in for a plug-in. It has what the interface names and no more; attributes are copied once."""
+        """Return a timing proxy for a plug-in. It has only the members of the interface; attributes are copied once."""
         found = _StandIn()
         for attribute, described in interface.namesAndDescriptions():
             own = getattr(plugin, attribute)
@@ -57,7 +57,7 @@ class Stopwatch:
         return found
 
     def figures(self) -> dict[str, dict[str, float]]:
-        """Return what operators see, by the plug-in's name."""
+        """Return the statistics by plug-in name."""
         return {name: {"slow_calls": slow.count, "slowest_seconds": slow.longest} for name, slow in self.slow.items()}
 
     def _command(self, command: Command) -> Command:
@@ -72,26 +72,26 @@ class Stopwatch:
             try:
                 return function(*arguments)
             finally:
-                took = timer() - started
-                if took >= PLUGIN_SLOW_SECONDS:
-                    self._note(name, took)
+                elapsed = timer() - started
+                if elapsed >= PLUGIN_SLOW_SECONDS:
+                    self._record_slow(name, elapsed)
 
         return timed
 
-    def _note(self, name: str, took: float) -> None:
+    def _record_slow(self, name: str, elapsed: float) -> None:
         slow = self.slow.setdefault(name, SlowCalls())
         slow.count += 1
-        slow.longest = max(slow.longest, took)
+        slow.longest = max(slow.longest, elapsed)
         now = self._clock.seconds()
         if now >= slow.silent_until:
             slow.silent_until = now + REPORTS_SECONDS
             _log.warn(
                 "the plug-in {name} took {ms} ms for one call, and the node did nothing else meanwhile; {count} such calls so far",
                 name=name,
-                ms=round(took * 1000),
+                ms=round(elapsed * 1000),
                 count=slow.count,
             )
 
 
 class _StandIn:
-    """Has what an interface names of a plug-in."""
+    """Holds the interface members of a plug-in."""

@@ -1,4 +1,4 @@
-"""What a plug-in must be to be taken: what its interface says, and no contradiction to HyperCache or to those taken before it."""
+"""Plug-in validation: each must satisfy its interface, and not conflict with built-in names or earlier plug-ins."""
 
 from __future__ import annotations
 
@@ -44,15 +44,15 @@ INTERFACES: Final = (
     IStorageBackendFactory,
     IConflictResolver,
 )
-"""What a plug-in may be."""
+"""The interfaces that a plug-in may provide."""
 
 PLUGIN_TYPES: Final = range(0x80, 0xF0)
-"""The message types that are plug-ins' (wire-protocol.md, section 4)."""
+"""The message types reserved for plug-ins (wire-protocol.md, section 4)."""
 
 PLUGIN_CAPABILITIES: Final = frozenset(1 << bit for bit in range(16, 32))
-"""The bits of Hello that are plug-ins'; HyperCache keeps the lower half for itself."""
+"""The Hello capability bits reserved for plug-ins. HyperCache uses the lower 16."""
 
-_OWN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
+_BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IMessageHandlerFactory: frozenset(),
     IAuthProviderFactory: frozenset(factory.name for factory in built_in_factories()),
     IFrameLayerFactory: frozenset(factory.name for factory in (SigningFactory, CompressionFactory, RateFactory)),
@@ -65,18 +65,18 @@ _OWN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
 
 
 class Admission:
-    """The plug-ins taken so far."""
+    """Validates plug-ins, and holds the accepted ones."""
 
     def __init__(self) -> None:
-        self.schema = SCHEMA  # HyperCache's messages and theirs
-        self.messages: tuple[type[Message], ...] = ()  # theirs alone
-        # By interface, then by name; of commands what the table takes.
+        self.schema = SCHEMA  # built-in and plug-in messages
+        self.messages: tuple[type[Message], ...] = ()  # plug-in messages only
+        # By interface, then by name. Commands are converted to `Command`.
         self.taken: dict[Any, dict[str, Any]] = {interface: {} for interface in INTERFACES}
         self._modules: dict[tuple[Any, str], str] = {}
         self._capabilities: dict[int, str] = {}
 
     def admit(self, interface: Any, plugin: Any, module: str) -> None:
-        """Take a plug-in as one of `INTERFACES`. Raises PluginError, with the reason, if it cannot be taken."""
+        """Accept a plug-in for one of `INTERFACES`. Raises PluginError, with the reason, if it is invalid."""
         try:
             verifyObject(interface, plugin)
             name = self._free_name(interface, plugin.name)
@@ -87,19 +87,19 @@ class Admission:
             raise PluginError(str(error)) from None
         except PluginError:
             raise
-        except Exception as error:  # noqa: BLE001 - its attributes may be properties, which may do anything
+        except Exception as error:  # noqa: BLE001 - a property may raise anything
             raise PluginError(f"looking at it failed: {type(error).__name__}: {error}") from None
         self.taken[interface][name] = taken
         self._modules[interface, name] = module
 
     def _free_name(self, interface: Any, name: Any) -> str:
         _require(isinstance(name, str) and name, f"its name must be a text, not {name!r}")
-        _require(name not in _OWN_NAMES[interface], f"the name {name!r} is HyperCache's own")
+        _require(name not in _BUILT_IN_NAMES[interface], f"the name {name!r} is HyperCache's own")
         other = self._modules.get((interface, name))
         _require(other is None, f"the name {name!r} is taken by {other}")
         return str(name)
 
-    def _take_messages(self, factory: Any) -> Any:
+    def _check_messages(self, factory: Any) -> Any:
         messages = factory.messages
         _require(isinstance(messages, tuple) and messages, "its messages must be a tuple of classes, one at least")
         for cls in messages:
@@ -116,7 +116,7 @@ class Admission:
         self.messages += messages
         return factory
 
-    def _take_layer(self, factory: Any) -> Any:
+    def _check_layer(self, factory: Any) -> Any:
         _require(_is_integer(factory.order), f"its order must be a whole number, not {factory.order!r}")
         _require(isinstance(factory.base_peers, bool), f"its base_peers must be True or False, not {factory.base_peers!r}")
         bit = factory.capability
@@ -126,7 +126,7 @@ class Admission:
             _require(other == factory.name, f"the layer {other!r} has its capability {bit:#x} already")
         return factory
 
-    def _take_command(self, plugin: Any) -> Command:
+    def _check_command(self, plugin: Any) -> Command:
         name, arity, flags, keys = plugin.name, plugin.arity, plugin.flags, plugin.keys
         spelled_well = name.isascii() and name.isprintable() and name == name.lower() and not set(name) & set(" |")
         _require(spelled_well, f"the name {name!r} must be in lower case, without spaces and bars")
@@ -150,16 +150,16 @@ class Admission:
             return plugin
         return Command(name, plugin.function, arity, frozenset(flags), keys, *texts)
 
-    def _take_as_it_is(self, plugin: Any) -> Any:
+    def _accept(self, plugin: Any) -> Any:
         return plugin
 
-    def _take_resolver(self, resolver: Any) -> Any:
+    def _check_resolver(self, resolver: Any) -> Any:
         _require(
             is_resolver_name(resolver.name), f"the name {resolver.name!r} must be a letter, then letters, digits and any of _ . : -"
         )
         return resolver
 
-    def _take_policy(self, policy: Any) -> Any:
+    def _check_policy(self, policy: Any) -> Any:
         for flag in ("evicts", "volatile_only", "counts_uses"):
             value = getattr(policy, flag)
             _require(isinstance(value, bool), f"its {flag} must be True or False, not {value!r}")
@@ -167,25 +167,25 @@ class Admission:
 
 
 def violation(interface: Any, error: Invalid) -> str:
-    """Return what an object lacks of its interface, in one line, without the object itself."""
+    """Return, in one line, how an object violates its interface."""
     lacks = " ".join(str(error).split()).rpartition("has failed to implement interface ")[2]
     return f"it is no {interface.__name__}: {lacks.partition(': ')[2] or lacks}"
 
 
 _RULES: Final[Mapping[Any, Callable[[Admission, Any], Any]]] = {
-    IMessageHandlerFactory: Admission._take_messages,
-    IAuthProviderFactory: Admission._take_as_it_is,
-    IFrameLayerFactory: Admission._take_layer,
-    IRESPCommand: Admission._take_command,
-    IEvictionPolicy: Admission._take_policy,
-    IStorageBackendFactory: Admission._take_as_it_is,
-    ILoaderFactory: Admission._take_as_it_is,
-    IConflictResolver: Admission._take_resolver,
+    IMessageHandlerFactory: Admission._check_messages,
+    IAuthProviderFactory: Admission._accept,
+    IFrameLayerFactory: Admission._check_layer,
+    IRESPCommand: Admission._check_command,
+    IEvictionPolicy: Admission._check_policy,
+    IStorageBackendFactory: Admission._accept,
+    ILoaderFactory: Admission._accept,
+    IConflictResolver: Admission._check_resolver,
 }
 
 
-def _require(fulfilled: object, reason: str) -> None:
-    if not fulfilled:
+def _require(condition: object, reason: str) -> None:
+    if not condition:
         raise PluginError(reason)
 
 

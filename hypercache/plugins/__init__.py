@@ -1,7 +1,7 @@
-"""Where plug-ins are found: any distribution may put a module into a ``hypercache/plugins`` of its own, without an ``__init__.py``.
+"""The plug-in package. A distribution adds plug-ins by shipping a module in its own ``hypercache/plugins`` folder.
 
-This is the only place for one. What a module exposes here is an object that provides `twisted.plugin.IPlugin` and one of the
-interfaces of `hypercache.interfaces`; docs/guide/plugins.md shows how.
+That folder must have no ``__init__.py``. A plug-in is an object in such a module that provides `twisted.plugin.IPlugin` and one of
+the interfaces in `hypercache.interfaces` (docs/guide/plugins.md).
 """
 
 from __future__ import annotations

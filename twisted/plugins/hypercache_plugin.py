@@ -1,4 +1,4 @@
-"""Makes ``twistd hypercache`` known."""
+"""Registers ``twistd hypercache``."""
 
 from twisted.application.service import ServiceMaker
 
