@@ -78,11 +78,11 @@ class Capability(IntFlag):
     SEALS = 1 << 13
     """On signed links, accepts one Seal per write."""
     DRAINING = 1 << 14
-    """It knows QuorumPause, and closes its clients before it is removed from the cluster."""
+    """Understands QuorumPause, and closes its clients before it is removed from the cluster."""
     RELAY = 1 << 15
     """Relays the links of other nodes, and accepts relayed links."""
-    FIELD_OPTIONS = 1 << 20
-    """It accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
+    FIELD_OPTIONS = DRAINING
+    """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order. Same release, same bit: bits 16 to 31 belong to plug-ins."""
 
 
 class RelayKind(IntEnum):

@@ -7,6 +7,7 @@ import pytest
 from hypercache.cluster.features import FEATURES, FeatureGate, unsupported_features
 from hypercache.cluster.members import CAPABILITIES
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind
+from hypercache.plugin_loader.validation import PLUGIN_CAPABILITIES
 from hypercache.resp import Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
@@ -132,3 +133,7 @@ def test_a_plugin_command_that_declares_nothing_is_refused_too(way: str) -> None
     client = in_mixed_cluster(EngineClient(table=built_in_commands().extended([write])))
     assert client.run("test.write", "k") == REFUSED
     assert client.run("EXISTS", "k") == b":0\r\n"
+
+
+def test_no_built_in_capability_uses_a_bit_of_the_plug_ins():
+    assert not set(Capability) & PLUGIN_CAPABILITIES
