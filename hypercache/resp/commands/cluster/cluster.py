@@ -1,7 +1,7 @@
-"""The cluster family: what clients that route themselves ask, and WAIT.
+"""CLUSTER commands for cluster-aware clients, and READONLY, READWRITE and ASKING.
 
-Every node is the primary of some slots and a replica of others. Clients know nodes of one kind or the other, so that what they
-are told is the primaries alone: each node is a master with its slots, and no replica is named.
+Every node is the primary of some slots and a replica of others, but Redis Cluster clients expect a node to have one role. Clients
+therefore see only primaries: each node appears as a master with its slots, and no replicas are listed.
 """
 
 from __future__ import annotations
@@ -30,33 +30,33 @@ def _topology(session: Session) -> Topology:
     return session.server.topology or Alone(session.server)
 
 
-def _shown(session: Session, topology: Topology, what: str, make: Callable[[int, Topology], bytes]) -> bytes:
-    """Return a reply that is encoded once a topology: with thousands of ranges that takes milliseconds."""
-    shown, key = topology.shown, (what, session.resp)
-    reply = shown.get(key)
+def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[int, Topology], bytes]) -> bytes:
+    """Return a reply that is cached per topology, because encoding thousands of ranges takes milliseconds."""
+    cache, key = topology.shown, (name, session.resp)
+    reply = cache.get(key)
     if reply is None:
-        reply = shown[key] = make(session.resp, topology)
+        reply = cache[key] = build(session.resp, topology)
     return reply
 
 
-# What holds which slots
+# Slot ownership
 
 
 def _reachable(topology: Topology) -> dict[int, TopologyNode]:
-    """Return the nodes that can be told to clients, by id: of this one, they know where it is."""
+    """Return the nodes with a known address, by ID. This node is always included, since the client is connected to it."""
     return {node.node_id: node for node in topology.nodes() if node.is_self or (node.host and node.port)}
 
 
 def _slots(resp: int, topology: Topology) -> bytes:
-    shown = {
+    encoded = {
         node_id: array([text(node.host), integer(node.port), bulk(shown_id(node_id)), mapping(resp, [])])
         for node_id, node in _reachable(topology).items()
     }
     return array(
         [
-            b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, shown[primary])
+            b"*3\r\n:%d\r\n:%d\r\n%b" % (first, last, encoded[primary])
             for first, last, primary in slot_ranges(topology.primaries)
-            if primary in shown
+            if primary in encoded
         ]
     )
 
@@ -66,7 +66,7 @@ _command = partial(command, group=_GROUP, since="3.0.0")
 
 @_command("cluster|slots", 2, _FLAGS, "Returns the mapping of slots to nodes.")
 def slots(session: Session, args: list[bytes]) -> bytes:
-    return _shown(session, _topology(session), "slots", _slots)
+    return _cached_reply(session, _topology(session), "slots", _slots)
 
 
 def _by_primary(topology: Topology) -> dict[int, list[tuple[int, int]]]:
@@ -96,19 +96,19 @@ def _shards(resp: int, topology: Topology) -> bytes:
 
 @_command("cluster|shards", 2, _FLAGS, "Returns the mapping of slots to shards.", since="7.0.0")
 def shards(session: Session, args: list[bytes]) -> bytes:
-    """Answer every node with the slots that it is the primary of."""
-    return _shown(session, _topology(session), "shards", _shards)
+    """Reply with every node and its primary slots."""
+    return _cached_reply(session, _topology(session), "shards", _shards)
 
 
 def _ranges_of(topology: Topology, node_id: int) -> str:
-    """Return a node's slots as CLUSTER NODES has them, found once a topology; the rest of its line changes with its link."""
-    shown = topology.shown
-    if ("ranges", node_id) not in shown:
+    """Format a node's slots for CLUSTER NODES. Cached per topology, unlike the rest of the line, which depends on the link."""
+    cache = topology.shown
+    if ("ranges", node_id) not in cache:
         ranges = _by_primary(topology)
         for each in {node_id, *ranges}:
             words = [b" %d-%d" % (first, last) if last > first else b" %d" % first for first, last in ranges.get(each, ())]
-            shown["ranges", each] = b"".join(words)
-    return shown["ranges", node_id].decode()
+            cache["ranges", each] = b"".join(words)
+    return cache["ranges", node_id].decode()
 
 
 def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str:
@@ -126,10 +126,11 @@ def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str
     return " ".join([shown_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state]) + ranges
 
 
-def _plain_line(node: TopologyNode, version: int) -> str:
-    """Return the line of a node's port for all clients, to one of those.
+def _standalone_line(node: TopologyNode, version: int) -> str:
+    """Return the CLUSTER NODES line for the standalone port, as shown to that port's clients.
 
-    It answers for the whole cluster: as a replica it is left out where what the masters say is added up (`redis-cli --cluster`).
+    The port serves the whole cluster. It is listed as a replica so that tools which sum over masters skip it (`redis-cli
+    --cluster`).
     """
     own, master = shown_id(node.node_id, plain=True).decode(), shown_id(node.node_id).decode()
     return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
@@ -137,14 +138,14 @@ def _plain_line(node: TopologyNode, version: int) -> str:
 
 @_command("cluster|nodes", 2, _FLAGS, "Returns the nodes as lines of text.")
 def nodes(session: Session, args: list[bytes]) -> bytes:
-    """Answer the nodes, each with the slots that it is the primary of."""
+    """Reply with one line per node, including its primary slots."""
     topology = _topology(session)
     lines = []
     for node in topology.nodes():
-        apart = node.is_self and not session.clustered and node.plain_port > 0
-        lines.append(_line(node, topology.version, _ranges_of(topology, node.node_id), myself=node.is_self and not apart))
-        if apart:
-            lines.append(_plain_line(node, topology.version))
+        separate_line = node.is_self and not session.clustered and node.plain_port > 0
+        lines.append(_line(node, topology.version, _ranges_of(topology, node.node_id), myself=node.is_self and not separate_line))
+        if separate_line:
+            lines.append(_standalone_line(node, topology.version))
     return verbatim(session.resp, "".join(f"{line}\n" for line in lines))
 
 
@@ -167,28 +168,28 @@ def _info(resp: int, topology: Topology) -> bytes:
 
 @_command("cluster|info", 2, _FLAGS, "Returns information about the cluster.")
 def info(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many slots are served, and by how many nodes; the epochs are the ring version."""
+    """Reply with slot and node counts. The epoch fields contain the ring version."""
     return _info(session.resp, _topology(session))
 
 
-# This node, other nodes
+# Nodes
 
 
 @_command("cluster|myid", 2, _FLAGS, "Returns the id of this node.")
 def myid(session: Session, args: list[bytes]) -> bytes:
-    """Answer this node's id, as 40 hexadecimal digits."""
+    """Reply with this node's ID as 40 hexadecimal digits."""
     return bulk(shown_id(_topology(session).own_id))
 
 
 @_command("cluster|myshardid", 2, _FLAGS, "Returns the id of this node's shard.", since="7.2.0")
 def myshardid(session: Session, args: list[bytes]) -> bytes:
-    """Answer this node's id: a shard is one node."""
+    """Reply with this node's ID, because each shard is a single node."""
     return bulk(shown_id(_topology(session).own_id))
 
 
 @_command("cluster|links", 2, _FLAGS, "Returns the links between nodes.", since="7.0.0")
 def links(session: Session, args: list[bytes]) -> bytes:
-    """Answer the links to other nodes: there is one to each, for both directions."""
+    """Reply with the links to other nodes: one bidirectional link per peer."""
     return array(
         [
             described(
@@ -207,14 +208,14 @@ def links(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-def _check_known(session: Session, shown: bytes) -> None:
-    if node_of(shown) not in [node.node_id for node in _topology(session).nodes()]:
-        raise CommandError(f"ERR Unknown node {shown.decode('utf-8', 'surrogateescape')}")
+def _check_known(session: Session, hex_id: bytes) -> None:
+    if node_of(hex_id) not in [node.node_id for node in _topology(session).nodes()]:
+        raise CommandError(f"ERR Unknown node {hex_id.decode('utf-8', 'surrogateescape')}")
 
 
 @_command("cluster|replicas", 3, _ADMIN, "Lists the replicas of a node.", since="5.0.0")
 def replicas(session: Session, args: list[bytes]) -> bytes:
-    """Answer no node: none is but a replica."""
+    """Reply with an empty list, because every node is a primary."""
     _check_known(session, args[2])
     return array([])
 
@@ -227,7 +228,7 @@ def slaves(session: Session, args: list[bytes]) -> bytes:
 
 @_command("cluster|count-failure-reports", 3, _ADMIN, "Counts failure reports.")
 def count_failure_reports(session: Session, args: list[bytes]) -> bytes:
-    """Answer 0: reports are the leader's, and no member counts them."""
+    """Reply with 0: failure reports go to the leader, and members do not count them."""
     _check_known(session, args[2])
     return ZERO
 
@@ -242,7 +243,7 @@ def keyslot(session: Session, args: list[bytes]) -> bytes:
 
 @_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.")
 def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many keys of a slot this node holds of the selected store."""
+    """Count this node's keys in a slot of the selected store."""
     slot = parse_int(args[2])
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")
@@ -251,18 +252,18 @@ def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
 
 @_command("cluster|getkeysinslot", 4, _FLAGS, "Returns keys in a slot.")
 def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
-    """Answer some keys of a slot that this node holds of the selected store."""
+    """List this node's keys in a slot of the selected store."""
     slot, count = parse_int(args[2]), parse_int(args[3])
     if not 0 <= slot < SLOTS or count < 0:
         raise CommandError("ERR Invalid slot or number of keys")
     return bulks(session.store.keys_in_slot(slot, count))
 
 
-# What is done otherwise here
+# Unsupported subcommands
 
 _WEIGHTS: Final = "slots follow from the members' weights, HYPERCACHE.NODE WEIGHT changes those"
 _EPOCHS: Final = "the ring version takes the place of epochs"
-_OTHERWISE: Final = {
+_UNSUPPORTED: Final = {
     "addslots": (-3, _WEIGHTS),
     "addslotsrange": (-4, _WEIGHTS),
     "bumpepoch": (2, _EPOCHS),
@@ -280,12 +281,12 @@ _OTHERWISE: Final = {
 }
 
 
-def _otherwise(name: str, arity: int, hint: str) -> Command:
+def _unsupported(name: str, arity: int, hint: str) -> Command:
     flags = f"{_ADMIN} noscript" if name == "reset" else _ADMIN
 
     @command(f"cluster|{name}", arity, flags, f"Not served: {hint}.", group=_GROUP, since="3.0.0")
     def refuse(session: Session, args: list[bytes]) -> bytes:
-        """Refuse, and say what to do in its place."""
+        """Reply with an error that names the alternative."""
         raise CommandError(f"ERR CLUSTER {name.upper()} is not served: {hint}")
 
     return refuse
@@ -308,7 +309,7 @@ cluster = container(
         keyslot,
         countkeysinslot,
         getkeysinslot,
-        *(_otherwise(name, arity, hint) for name, (arity, hint) in _OTHERWISE.items()),
+        *(_unsupported(name, arity, hint) for name, (arity, hint) in _UNSUPPORTED.items()),
     ),
     group=_GROUP,
     since="3.0.0",
@@ -343,7 +344,7 @@ cluster = container(
 )
 
 
-# The connection
+# Connection flags
 
 
 @_command("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection")
@@ -360,6 +361,6 @@ def readwrite(session: Session, args: list[bytes]) -> bytes:
 
 @_command("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection")
 def asking(session: Session, args: list[bytes]) -> bytes:
-    """Take note that the next command was redirected; nothing here answers -ASK."""
+    """Set the ASKING flag. HyperCache itself never replies with -ASK."""
     session.asking = True
     return OK

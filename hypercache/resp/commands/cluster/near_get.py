@@ -1,4 +1,4 @@
-"""What a node answers to a proxy that keeps values near its clients; no client can call it."""
+"""Internal read command for a proxy's near cache. Clients cannot call it."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
     class NearReads(Protocol):
-        """Who tells near caches what changes; `hypercache.proxy.near_cache.invalidator.NearPusher` is the one."""
+        """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.Invalidator`."""
 
         def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
-            """Return the view of a key's slot and the number of its next change, which ``asker`` is told of from now on."""
+            """Subscribe ``asker`` to a key's changes. Return the slot's view and the sequence number of its next change."""
 
         def reader(self, asker: Any, *, tells_own: bool) -> Any:
-            """Return what notes the reads of another node's clients that are to hear of changes (`Session.tracking`).
+            """Return a `Session.tracking` object that records the reads of another node's tracking clients.
 
-            ``tells_own`` says that the other node tells its clients itself of what the commands change.
+            ``tells_own`` means that the other node itself invalidates the keys that these commands write.
             """
 
 
@@ -33,9 +33,9 @@ _command = partial(command, group="server")
 
 @_command(f"{_NAME}|get", 3, "readonly fast", "Returns the value of a key, for a near cache.", keys=(2, 2, 1))
 def near_get(session: Session, args: list[bytes]) -> bytes:
-    """Answer the view of the key's slot, the number of its next change, the milliseconds that the key lives, and its value.
+    """Reply with the slot's view, the next change's sequence number, the TTL in milliseconds and the value.
 
-    A number of -1 says that the value is not to be kept; milliseconds of -1 that the key lives for ever.
+    A sequence number of -1 means that the value must not be cached. A TTL of -1 means no expiry.
     """
     key, store = args[2], session.store
     near = session.server.near
@@ -44,13 +44,13 @@ def near_get(session: Session, args: list[bytes]) -> bytes:
     if type(value) is not bytes:
         missing_string(value)
     deadline = store.deadline(key) if value is not None and store.volatile else None
-    left = max(0, deadline - store.now_ms) if deadline else -1
-    return array((integer(view), integer(sequence), integer(left), bulk_or_nil(session.resp, value)))
+    ttl_ms = max(0, deadline - store.now_ms) if deadline else -1
+    return array((integer(view), integer(sequence), integer(ttl_ms), bulk_or_nil(session.resp, value)))
 
 
 near = container(_NAME, "What a node answers to near caches.", (near_get,), arity=-3, group="server")
 
 
 def near_request(key: bytes) -> list[bytes]:
-    """Return the command that reads a key for a near cache."""
+    """Build the request that reads a key for a near cache."""
     return [b"hypercache.near", b"get", key]

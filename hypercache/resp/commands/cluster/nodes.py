@@ -1,4 +1,4 @@
-"""HYPERCACHE.NODE: who is a member of the cluster, how much of the data each is to hold, and who is one no longer."""
+"""HYPERCACHE.NODE: list, weight and remove cluster members."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 
 @_command("hypercache.node|list", 2, "loading stale", "Lists the members.")
 def list_(session: Session, args: list[bytes]) -> bytes:
-    """Answer who is a member, as this node knows it."""
+    """List the members known to this node."""
     return array(
         [
             described(
@@ -63,25 +63,25 @@ def list_(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hypercache.node|remove", 3, _ADMIN, "Lets a member go for good.")
 def remove(session: Session, args: list[bytes]) -> None:
-    """Have a member leave the cluster for good, dead or alive; answered when it is gone."""
+    """Permanently remove a member, dead or alive. Replies once it is removed."""
     session.later = partial(_members(session).remove, _node_id(args[2]))
 
 
 @_command("hypercache.node|leave", 2, _ADMIN, "Has this node leave for good.")
 def leave(session: Session, args: list[bytes]) -> None:
-    """Have this node leave the cluster for good; it then stops."""
+    """Permanently remove this node from the cluster, then stop it."""
     session.later = partial(_members(session).remove, 0)
 
 
 @_command("hypercache.node|transfer", 3, _ADMIN, "Hands the leadership over.")
 def transfer(session: Session, args: list[bytes]) -> None:
-    """Hand the leadership to another voter; the leader alone can."""
+    """Transfer leadership to another voter. Only the leader accepts this."""
     session.later = partial(_members(session).transfer, _node_id(args[2]))
 
 
 @_command("hypercache.node|weight", 4, _ADMIN, "Weighs a member in the ring.")
 def weight(session: Session, args: list[bytes]) -> None:
-    """Have a member hold a share of the slots by this many virtual nodes; answered when it is agreed, not when data has moved."""
+    """Set a member's number of virtual nodes. Replies once the change is committed, before the data has moved."""
     vnodes = parse_int(args[3])
     if not 0 <= vnodes <= VNODES_MAX_COUNT:
         raise CommandError(f"ERR a weight is a number of virtual nodes from 0 to {VNODES_MAX_COUNT}")
@@ -90,7 +90,7 @@ def weight(session: Session, args: list[bytes]) -> None:
 
 @_command("hypercache.node|drain", 3, _ADMIN, "Moves a member's data away.")
 def drain(session: Session, args: list[bytes]) -> None:
-    """Have a member hold nothing, and stay one; answered when it is agreed, not when its data has moved."""
+    """Set a member's weight to 0. Replies once the change is committed, before the data has moved."""
     session.later = partial(_members(session).weigh, _node_id(args[2]), 0)
 
 

@@ -1,7 +1,7 @@
-"""What a node answers of its own share of a store, to nodes that put the shares together; no client can call these.
+"""Internal scatter-gather commands that query a node's share of a store. Clients cannot call them.
 
-Each begins with the number of how the asker divides the slots (`hypercache.routing.router.Router.division`): a node that divides
-them otherwise does not answer, since both would count a slot, or nobody.
+The first argument identifies the requester's slot assignment (`hypercache.routing.router.Router.division`). A node with a different
+assignment refuses, because a slot would be counted twice or not at all.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ OTHER_RING: Final = "TRYAGAIN this node goes by another version of the ring"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
 _GROUP: Final = "server"
 SHARE: Final = "hypercache.share"
-"""What the names of all of them begin with."""
+"""The container name of these commands."""
 
 _ALL: Final = 1 << 62
 _STAMP_DIGITS: Final = 39
-# A stamp's clock stands above its origin (64 bits), the milliseconds in it above the counter (16 bits).
+# A stamp has its clock above the 64-bit origin. The clock has its milliseconds above a 16-bit counter.
 _STAMP_MS_SHIFT: Final = 80
 _AHEAD_MS: Final = int(FLUSH_AHEAD_MAX_SECONDS * 1000)
 
 
 def _owned(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -> Sequence[int] | None:
-    """Return the slots of the store that are served here, where that is all that the ring gives this node of a range.
+    """Return this node's owned slots, after checking that it serves all of its slots in the range.
 
-    It is asked again once the share is known: the process may have slept, and its lease ended.
+    Call it again after computing the result: the process may have been paused and lost its lease.
     """
     router = session.server.router
     if router is None:
@@ -72,7 +72,7 @@ def share_count(session: Session, args: list[bytes]) -> bytes:
 
 
 def keys_of_type(store: StoreLike, keys: Iterable[bytes], name: bytes) -> list[bytes]:
-    """Return those of some keys that hold a value of a type."""
+    """Filter keys by the type of their value."""
     kind = name.decode(errors="replace").lower()
     return [key for key in keys if (value := store.peek(key)) is not None and type_of(value).name == kind]
 
@@ -95,13 +95,13 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
 
 @_command(f"{SHARE}|keys", -6, "readonly", "Returns the keys of a range of slots.", steps=_walk_keys)
 def share_keys(session: Session, args: list[bytes]) -> bytes:
-    """Answer the keys of the node's own slots in a range that match: ``version first end pattern [type]``."""
+    """List the matching keys in this node's slots of a range: ``version first end pattern [type]``."""
     return whole(_walk_keys(session, args))
 
 
 @_command(f"{SHARE}|random", 3, "readonly", "Returns one of the keys the node is primary of.")
 def share_random(session: Session, args: list[bytes]) -> bytes:
-    """Answer a key by chance; nil where there is none."""
+    """Reply with a random key, or nil if there is none."""
     owned = _owned(session, args[2])
     store = session.store
     return bulk_or_nil(session.resp, store.random_key(owned))
@@ -109,13 +109,13 @@ def share_random(session: Session, args: list[bytes]) -> bytes:
 
 @_command(f"{SHARE}|clock", 3, "readonly", "Returns a stamp later than all the node has given.")
 def share_clock(session: Session, args: list[bytes]) -> bytes:
-    """Answer a stamp, as a decimal number: ``store`` or ``all``."""
+    """Reply with a new stamp as a decimal number. The argument is ``store`` or ``all``."""
     return bulk(b"%d" % max(store.next_stamp() for store in meant(session, args[2])))
 
 
 @_command(f"{SHARE}|flush", 4, "write idempotent", "Empties a store of what a stamp is later than.")
 def share_flush(session: Session, args: list[bytes]) -> bytes:
-    """Empty the selected store, or all, of what is at or under a stamp: ``store`` or ``all``, then the stamp."""
+    """Remove all records with stamps up to the given one: ``store|all stamp``."""
     stamp = args[3]
     if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
         raise CommandError("ERR no store is emptied of what is to be written in days to come; see to the nodes' clocks")
@@ -127,7 +127,7 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
 
 
 def meant(session: Session, which: bytes) -> Iterable[StoreLike]:
-    """Return the stores that are emptied: ``store`` is the selected one, ``all`` are those of level `async`."""
+    """Return the stores to flush: the selected one for ``store``, or all of level `async` for ``all``."""
     if which != b"all":
         return [session.store]
     return [store for store in session.keyspace.all_stores() if store.log is None and store.level != QUORUM]
@@ -143,5 +143,5 @@ share = container(
 
 
 def share_request(entry: Command, *arguments: bytes) -> list[bytes]:
-    """Return one of these commands with its arguments."""
+    """Build a request for one of these commands."""
     return [SHARE.encode(), entry.name.rpartition("|")[2].encode(), *arguments]

@@ -1,4 +1,4 @@
-"""HYPERCACHE.STORE: the stores that the cluster defines."""
+"""HYPERCACHE.STORE: create, drop and inspect named stores."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "server"
 _ADMIN: Final = "admin noscript loading stale"
-_TEXTS: Final = {b"LEVEL": "level", b"EVICTION": "eviction", b"CONFLICT": "conflict", b"RESOLVER": "resolver"}
-_NUMBERS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
+_STRING_OPTIONS: Final = {b"LEVEL": "level", b"EVICTION": "eviction", b"CONFLICT": "conflict", b"RESOLVER": "resolver"}
+_NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
 
 
 def _stores(session: Session) -> NamedStores:
@@ -42,7 +42,7 @@ def _name(argument: bytes) -> str:
 
 
 def _bytes(argument: bytes) -> int:
-    """Return a size as CONFIG SET takes it: ``1048576``, ``1mb``."""
+    """Parse a size as CONFIG SET does: ``1048576``, ``1mb``."""
     with suppress(ValueError):
         if argument:
             return parse_memory(_text(argument))
@@ -50,16 +50,16 @@ def _bytes(argument: bytes) -> int:
 
 
 def _request(args: list[bytes]) -> StoreRequest:
-    """Return what ``CREATE name [option value …]`` asks for. Raises CommandError for an unknown, repeated or invalid option."""
+    """Parse ``CREATE name [option value …]``. Raises CommandError for an unknown, repeated or invalid option."""
     values: dict[str, str | int] = {}
     if len(args) % 2 == 0:
         raise CommandError(SYNTAX_ERROR)
-    for at in range(3, len(args), 2):
-        option, value = args[at].upper(), args[at + 1]
-        field = _TEXTS.get(option) or _NUMBERS.get(option)
+    for i in range(3, len(args), 2):
+        option, value = args[i].upper(), args[i + 1]
+        field = _STRING_OPTIONS.get(option) or _NUMBER_OPTIONS.get(option)
         if field is None or field in values:
             raise CommandError(SYNTAX_ERROR)
-        if option in _TEXTS:
+        if option in _STRING_OPTIONS:
             values[field] = _name(value) if option == b"RESOLVER" else _name(value).lower()
         else:
             number = _bytes(value) if option == b"MAXMEMORY" else parse_int(value)
@@ -79,19 +79,19 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 
 @_command("hypercache.store|create", -3, _ADMIN, "Makes a store on every member.")
 def create(session: Session, args: list[bytes]) -> None:
-    """Make a store: ``CREATE name [option value …]``; `help_` has the options."""
+    """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     session.later = partial(_stores(session).create, _request(args))
 
 
 @_command("hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.")
 def drop(session: Session, args: list[bytes]) -> None:
-    """Drop a store, and all that is in it."""
+    """Drop a store and its data."""
     session.later = partial(_stores(session).drop, _name(args[2]))
 
 
 @_command("hypercache.store|recover", 4, _ADMIN, "Accepts that a store lost data.")
 def recover(session: Session, args: list[bytes]) -> None:
-    """Take what is left of a store of level quorum for all of it: ``RECOVER name ACCEPT-LOSS``."""
+    """Accept the surviving replicas of a quorum store as complete: ``RECOVER name ACCEPT-LOSS``."""
     if args[3].upper() != b"ACCEPT-LOSS":
         raise CommandError("ERR what was acknowledged may be lost by this; say so: HYPERCACHE.STORE RECOVER <name> ACCEPT-LOSS")
     session.later = partial(_stores(session).recover, _name(args[2]))
@@ -104,15 +104,15 @@ def list_(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hypercache.store|info", 3, "loading stale", "Describes a store.")
 def info(session: Session, args: list[bytes]) -> bytes:
-    """Answer how a store was made, and what this node holds of it."""
+    """Reply with a store's definition and its statistics on this node."""
     name = _name(args[2])
     for facts in _stores(session).all():
         if facts.request.name == name:
-            return _shown(session.resp, facts)
+            return _info_reply(session.resp, facts)
     raise CommandError(f"ERR no such store '{name}'")
 
 
-def _shown(resp: int, facts: StoreFacts) -> bytes:
+def _info_reply(resp: int, facts: StoreFacts) -> bytes:
     request = facts.request
     return described(
         resp,
@@ -124,7 +124,7 @@ def _shown(resp: int, facts: StoreFacts) -> bytes:
             "eviction": request.eviction,
             "ttl": request.ttl_ms,
             "conflict": request.conflict,
-            **(_shown_conflicts(facts) if request.conflict == VERSION_VECTOR else {}),
+            **(_conflict_fields(facts) if request.conflict == VERSION_VECTOR else {}),
             "keys": facts.keys,
             "expires": facts.volatile,
             "used_memory": facts.used_bytes,
@@ -132,7 +132,7 @@ def _shown(resp: int, facts: StoreFacts) -> bytes:
     )
 
 
-def _shown_conflicts(facts: StoreFacts) -> dict[str, int | str | bytes]:
+def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
     return {
         "resolver": facts.request.resolver,
         "resolver_missing": facts.lacks_resolver,

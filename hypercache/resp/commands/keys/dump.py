@@ -1,4 +1,4 @@
-"""DUMP and RESTORE: values as Redis has them in its files."""
+"""DUMP and RESTORE, using Redis' RDB value format."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if value is None else bulk(dump(value, crc64))
 
 
-def _restore_wants(request: Sequence[bytes]) -> str:
+def _required_feature(request: Sequence[bytes]) -> str:
     payload = request[3]
     return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
 
@@ -47,33 +47,33 @@ def _restore_wants(request: Sequence[bytes]) -> str:
     belongs="keyspace dangerous",
     access="OW update",
     needs=Needs.KEY,
-    wants=_restore_wants,
+    wants=_required_feature,
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
-    """Set a dumped value: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""
+    """Create a key from a dump: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""
     store = session.store
     replaces = absolute = False
     given: dict[bytes, int] = {}
-    at = 4
-    while at < len(args):
-        option = args[at].upper()
+    i = 4
+    while i < len(args):
+        option = args[i].upper()
         if option == b"REPLACE":
             replaces = True
         elif option == b"ABSTTL":
             absolute = True
-        elif option in (b"IDLETIME", b"FREQ") and at + 1 < len(args) and given.keys() <= {option}:
-            at += 1
-            given[option] = number = parse_int(args[at])
+        elif option in (b"IDLETIME", b"FREQ") and i + 1 < len(args) and given.keys() <= {option}:
+            i += 1
+            given[option] = number = parse_int(args[i])
             if number < 0 or (option == b"FREQ" and number > 255):
                 bounds = ">= 0" if option == b"IDLETIME" else ">= 0 and <= 255"
                 raise CommandError(f"ERR Invalid {option.decode()} value, must be {bounds}")
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     if not replaces and store.contains(args[1]):
         raise CommandError("BUSYKEY Target key name already exists.")
-    lifetime = parse_int(args[2])
-    if lifetime < 0:
+    ttl_ms = parse_int(args[2])
+    if ttl_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     if not is_sound(args[3], crc64):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
@@ -81,7 +81,7 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
         value = restore(args[3])
     except MalformedMessageError:
         raise CommandError("ERR Bad data format") from None
-    deadline = lifetime if absolute or not lifetime else lifetime + store.now_ms
+    deadline = ttl_ms if absolute or not ttl_ms else ttl_ms + store.now_ms
     if deadline and deadline <= store.now_ms:
         if store.delete(args[1]):
             notify(session, "g", "del", args[1])

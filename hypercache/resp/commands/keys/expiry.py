@@ -1,4 +1,4 @@
-"""The expiry family: when keys go."""
+"""Key expiration commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _GROUP: Final = "generic"
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 _NONE: Final = frozenset[bytes]()
 _ONE: Final = {spelling: frozenset((each,)) for each in _CONDITIONS for spelling in (each, each.lower())}
-"""What most requests have."""
+"""Precomputed sets for the common case of a single condition."""
 
 
 def _conditions(args: list[bytes]) -> AbstractSet[bytes]:
@@ -48,7 +48,7 @@ def _set_expiry(session: Session, args: list[bytes], name: str, *, seconds: bool
     deadline = amount * 1000 if seconds else amount
     if not INT64_MIN <= deadline <= INT64_MAX or deadline > INT64_MAX - base:
         raise CommandError(f"ERR invalid expire time in '{name}' command")
-    # 0 means "no deadline" in a store; whatever is not after now deletes all the same.
+    # A store treats 0 as "no deadline". Any other time in the past deletes the key just as well.
     deadline = deadline + base or -1
     current = session.store.deadline(args[1])
     if current is None:
@@ -94,9 +94,9 @@ def _getter(name: str, since: str, summary: str, *, seconds: bool, relative: boo
         store.hits += 1
         if not deadline:
             return MINUS_ONE
-        # The time of a store of a log is that of its last entry, which may be long ago.
-        shown = max(0, deadline - read_time(session)) if relative else deadline
-        return integer((shown + 500) // 1000 if seconds else shown)
+        # A Raft store's clock is the time of its last log entry, which may be old.
+        result_ms = max(0, deadline - read_time(session)) if relative else deadline
+        return integer((result_ms + 500) // 1000 if seconds else result_ms)
 
     declare = command(name, 2, "readonly fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, needs=Needs.KEY)
     return declare(ttl)
@@ -124,7 +124,7 @@ PEXPIRETIME = _getter(
     needs=Needs.KEY,
 )
 def persist(session: Session, args: list[bytes]) -> bytes:
-    """Answer 1 where the key had a deadline, which is gone now."""
+    """Remove a key's deadline. Replies with 1 if it had one."""
     if not session.store.deadline(args[1]):
         return ZERO
     session.store.set_deadline(args[1], 0)

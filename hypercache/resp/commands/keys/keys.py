@@ -1,4 +1,4 @@
-"""The keys family, whatever a key holds."""
+"""Commands on single keys of any type."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _IDLE_REFUSAL: Final = (
 
 
 def look_up(session: Session, key: bytes) -> bytes | None:
-    """Return a value without counting the key as used; the look-up itself counts as a hit or a miss, as Redis has it."""
+    """Return a value without updating its LRU/LFU state. As in Redis, the lookup counts as a hit or a miss."""
     store = session.store
     value = store.peek(key)
     if value is None:
@@ -69,7 +69,7 @@ def del_(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
 )
 def unlink(session: Session, args: list[bytes]) -> bytes:
-    """Do as DEL: a value here is one object, and freeing it takes no time worth deferring."""
+    """Same as DEL: a value is a single object, and freeing it is too fast to be worth deferring."""
     return integer(sum([_delete(session, key) for key in args[1:]]))
 
 
@@ -84,7 +84,7 @@ def unlink(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
 )
 def exists(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many of the keys there are; one named twice counts twice."""
+    """Count the keys that exist. A key named twice counts twice."""
     store = session.store
     contains = store.contains
     found = sum([contains(key) for key in args[1:]])
@@ -95,7 +95,7 @@ def exists(session: Session, args: list[bytes]) -> bytes:
 
 @_command("type", 2, "readonly fast", "Determines the type of value stored at a key.", keys=(1, 1, 1), access="RO", needs=Needs.KEY)
 def type_(session: Session, args: list[bytes]) -> bytes:
-    """Answer the name of the type, ``none`` where there is no value."""
+    """Reply with the type name, or ``none`` for a missing key."""
     value = look_up(session, args[1])
     return simple(b"none" if value is None else type_of(value).name.encode())
 
@@ -112,13 +112,13 @@ def type_(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
 )
 def touch(session: Session, args: list[bytes]) -> bytes:
-    """Count the keys as used; answer how many there are."""
+    """Update the keys' LRU/LFU state and reply with the number that exist."""
     get = session.store.get
     return integer(sum([get(key) is not None for key in args[1:]]))
 
 
 def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: bytes, name: str) -> None:
-    """Put a record under another key, deadline and all, and delete it under its own; ``name`` is what events call that."""
+    """Move a record and its deadline to another key. ``name`` is the prefix of the keyspace events."""
     value = store.peek(source)
     assert value is not None
     target_store.put(target, value, store.deadline(source) or 0)
@@ -132,7 +132,7 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     "rename", 3, "write", "Renames a key and overwrites the destination.", keys=(1, 2, 1), access="RW access delete, OW update"
 )
 def rename(session: Session, args: list[bytes]) -> bytes:
-    """Move a record to another key, over what is there."""
+    """Rename a key, overwriting the destination."""
     if not session.store.contains(args[1]):
         raise CommandError("ERR no such key")
     if args[1] != args[2]:
@@ -149,7 +149,7 @@ def rename(session: Session, args: list[bytes]) -> bytes:
     access="RW access delete, OW insert",
 )
 def renamenx(session: Session, args: list[bytes]) -> bytes:
-    """Move a record to another key that does not exist yet."""
+    """Rename a key if the destination does not exist."""
     if not session.store.contains(args[1]):
         raise CommandError("ERR no such key")
     if session.store.contains(args[2]):
@@ -178,17 +178,17 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     """Copy a record: ``COPY source destination [DB number] [REPLACE]``."""
     target_store = session.store
     replace = False
-    at = 3
-    while at < len(args):
-        option = args[at].upper()
+    i = 3
+    while i < len(args):
+        option = args[i].upper()
         if option == b"REPLACE":
             replace = True
-        elif option == b"DB" and at + 1 < len(args):
-            at += 1
-            target_store = _numbered_store(session, args[at])
+        elif option == b"DB" and i + 1 < len(args):
+            i += 1
+            target_store = _numbered_store(session, args[i])
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     if target_store is session.store and args[1] == args[2]:
         raise CommandError("ERR source and destination objects are the same")
     value = session.store.get(args[1])
@@ -202,7 +202,7 @@ def copy(session: Session, args: list[bytes]) -> bytes:
 
 @_command("move", 3, "write fast", "Moves a key to another database.", keys=(1, 1, 1))
 def move(session: Session, args: list[bytes]) -> bytes:
-    """Move a record to another numbered store, where the key is free."""
+    """Move a key to another numbered store, unless it exists there."""
     target = _numbered_store(session, args[2])
     if target is session.store:
         raise CommandError("ERR source and destination objects are the same")
@@ -223,7 +223,7 @@ def object_encoding(session: Session, args: list[bytes]) -> bytes:
 
 @_object("object|freq", 3, "readonly", "Returns the logarithmic access frequency counter.", since="4.0.0")
 def object_freq(session: Session, args: list[bytes]) -> bytes:
-    """Answer the use counter, kept under an LFU policy alone."""
+    """Reply with the access counter, which only LFU policies maintain."""
     if look_up(session, args[2]) is None:
         return nil(session.resp)
     frequency = session.store.frequency(args[2])
@@ -243,7 +243,7 @@ def object_idletime(session: Session, args: list[bytes]) -> bytes:
 
 @_object("object|refcount", 3, "readonly", "Returns the reference count of a value.")
 def object_refcount(session: Session, args: list[bytes]) -> bytes:
-    """Answer as Redis does, which has small numbers once for all keys, unless eviction goes by the use of each."""
+    """Emulate Redis, which shares small integers between keys unless an LRU or LFU policy is active."""
     value = look_up(session, args[2])
     if value is None:
         return nil(session.resp)

@@ -1,7 +1,7 @@
 """Commands on all keys of a store: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
 
-Where other nodes have keys too, the functions of the first four do not run: every node is asked of its own share, and their
-``shares`` say of what, and what is made of the answers (`hypercache.routing.scatter_gather`).
+In a cluster, the first four run as scatter-gather queries instead of through their functions. Their ``shares`` define the per-node
+request and how the responses are merged (`hypercache.routing.scatter_gather`).
 """
 
 from __future__ import annotations
@@ -55,33 +55,33 @@ def randomkey(session: Session, args: list[bytes]) -> bytes:
 
 
 def _key_shares(session: Session, args: list[bytes]) -> Shares:
-    """Ask for the keys of so many slots at a time that no node is busy with it for long."""
+    """Query the keys in slot ranges that are small enough not to stall any node."""
     found = Listing()
 
-    def ask(first: int, width: int) -> Shares:
+    def query(first: int, width: int) -> Shares:
         end = min(first + width, SLOTS)
 
         def joined(replies: list[bytes]) -> bytes | Pieces | Shares:
             for reply in replies:
                 found.add_reply(reply)
-            return found.reply() if end == SLOTS else ask(end, width)
+            return found.reply() if end == SLOTS else query(end, width)
 
         return Shares(share_keys, [b"%d" % first, b"%d" % end, args[1]], joined)
 
-    def counted(replies: list[bytes]) -> Shares:
-        return ask(0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
+    def on_counts(replies: list[bytes]) -> Shares:
+        return query(0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
 
-    return Shares(share_count, [], counted)
+    return Shares(share_count, [], on_counts)
 
 
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:
-    """List the keys that match, some slots at a time."""
+    """List the matching keys incrementally."""
     store, pattern = session.store, Glob(args[1])
     found = Listing()
     cursor = 0
     while True:
-        cursor, some = store.scan(cursor, _STEP_KEYS_COUNT, pattern)
-        found.add(some)
+        cursor, batch = store.scan(cursor, _STEP_KEYS_COUNT, pattern)
+        found.add(batch)
         if not cursor:
             return found.reply()
         yield None
@@ -93,17 +93,17 @@ def keys(session: Session, args: list[bytes]) -> bytes:
 
 
 def _parse_scan(args: list[bytes]) -> tuple[int, int, bytes, list[bytes]]:
-    """Return cursor, count, pattern and type of ``SCAN cursor [MATCH …] [COUNT …] [TYPE …]``. Raises CommandError for others."""
+    """Parse ``SCAN cursor [MATCH …] [COUNT …] [TYPE …]`` into cursor, count, pattern and type. Raises CommandError if invalid."""
     cursor = parse_cursor(args[1])
     count, pattern = 10, b"*"
     kind: list[bytes] = []
-    for at in range(2, len(args), 2):
-        name = args[at].upper()
+    for i in range(2, len(args), 2):
+        name = args[i].upper()
         if name == b"NOVALUES":
             raise CommandError(NOVALUES_ERROR)
-        if at + 1 == len(args):
+        if i + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
-        value = args[at + 1]
+        value = args[i + 1]
         if name == b"COUNT":
             count = parse_int(value)
             if count < 1:
@@ -118,41 +118,41 @@ def _parse_scan(args: list[bytes]) -> tuple[int, int, bytes, list[bytes]]:
 
 
 def _scan_shares(session: Session, args: list[bytes]) -> Shares:
-    """Ask for the keys of the next slots: a key never changes its slot, so one that stays is returned once."""
+    """Query the keys of the next slots. A key never changes slot, so a key that exists throughout is returned once."""
     cursor, count, pattern, kind = _parse_scan(args)
     first = min(cursor, SLOTS)
-    densities, whose = session.server.keys_per_slot, (session.store.name, session.clustered)
+    densities, density_key = session.server.keys_per_slot, (session.store.name, session.clustered)
 
-    def ask() -> Shares:
-        width = min(max(1, round(min(count, SHARE_KEYS_COUNT) / densities[whose])), SLOTS - first)
+    def query() -> Shares:
+        width = min(max(1, round(min(count, SHARE_KEYS_COUNT) / densities[density_key])), SLOTS - first)
         end = first + width
 
         def scanned(replies: list[bytes]) -> bytes:
             found = _all(replies)
-            # There may be many more by now than when they were counted.
-            densities[whose] = max(densities[whose], len(found) / max(1, width))
+            # The store may have grown a lot since its keys were counted.
+            densities[density_key] = max(densities[density_key], len(found) / max(1, width))
             return array([bulk(b"%d" % (end % SLOTS)), array(found)])
 
         return Shares(share_keys, [b"%d" % first, b"%d" % end, pattern, *kind], scanned)
 
-    def counted(replies: list[bytes]) -> Shares:
-        densities[whose] = max(1, _sum(replies)) / SLOTS
-        return ask()
+    def on_counts(replies: list[bytes]) -> Shares:
+        densities[density_key] = max(1, _sum(replies)) / SLOTS
+        return query()
 
-    return ask() if cursor and whose in densities else Shares(share_count, [], counted)
+    return query() if cursor and density_key in densities else Shares(share_count, [], on_counts)
 
 
 def _walk_scan(session: Session, args: list[bytes]) -> Walk:
-    """Look at as many keys as asked for, some slots at a time."""
+    """Scan COUNT keys incrementally."""
     cursor, count, pattern, kind = _parse_scan(args)
     matcher = Glob(pattern)
     found = Listing()
     while True:
-        cursor, some = session.store.scan(cursor, min(count, _STEP_KEYS_COUNT))
-        count -= len(some)
+        cursor, batch = session.store.scan(cursor, min(count, _STEP_KEYS_COUNT))
+        count -= len(batch)
         if not matcher.matches_all:
-            some = list(filter(matcher.matches, some))
-        found.add(keys_of_type(session.store, some, kind[0]) if kind else some)
+            batch = list(filter(matcher.matches, batch))
+        found.add(keys_of_type(session.store, batch, kind[0]) if kind else batch)
         if not cursor or count <= 0:
             return found.reply(array([bulk(b"%d" % cursor), b""]))
         yield None
@@ -187,8 +187,8 @@ def dbsize(session: Session, args: list[bytes]) -> bytes:
 
 
 def check_flush(args: list[bytes]) -> None:
-    """Refuse what FLUSHDB and FLUSHALL do not take. Raises CommandError where the arguments are others than ASYNC or SYNC."""
-    # Both ways are the same here: emptying takes no time, and the memory comes back in the background.
+    """Validate the arguments of FLUSHDB or FLUSHALL. Raises CommandError for anything but ASYNC or SYNC."""
+    # Both modes behave the same: the flush is immediate, and memory is freed in the background.
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX_ERROR)
 
@@ -202,7 +202,7 @@ def flushdb(session: Session, args: list[bytes]) -> bytes:
 
 @_command("flushall", -1, "write", "Removes all keys from all databases.", flushes="all")
 def flushall(session: Session, args: list[bytes]) -> bytes:
-    """Empty every store that is not kept in a log; in one that is, that one."""
+    """Flush every store except quorum and Raft stores. A Raft store is flushed if it is the selected one."""
     check_flush(args)
     for store in session.keyspace.all_stores():
         if (store.log is None or store is session.store) and store.level != QUORUM:
@@ -213,7 +213,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes:
 
 @_command("swapdb", 3, "write fast", "Swaps two databases.", since="4.0.0")
 def swapdb(session: Session, args: list[bytes]) -> bytes:
-    """Exchange what is in two stores, while this node is by itself: others could not do it at the same moment."""
+    """Swap two stores. Only a standalone node can, because other nodes could not swap at the same moment."""
     keyspace, router = session.keyspace, session.server.router
     if session.clustered or (router is not None and (router.relays or not keyspace.alone)):
         raise CommandError(_NOT_ALONE)

@@ -1,7 +1,7 @@
-"""MIGRATE: keys handed to another server, HyperCache or Redis.
+"""MIGRATE: moves keys to another HyperCache or Redis server.
 
-Others are served meanwhile, so that a key may change while it is on its way. It is removed here only where it is still what was
-sent; else it is sent again.
+Other clients are served meanwhile, so a key may change in transit. A key is deleted locally only if it is unchanged; otherwise it
+is sent again.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ if TYPE_CHECKING:
 
     from hypercache.resp.session import Session
 
-_USUAL_MS: Final = 1000
+_DEFAULT_TIMEOUT_MS: Final = 1000
 _ROUNDS_MAX_COUNT: Final = 64
-"""So often is a key sent at most that changes each time."""
+"""Maximum number of times that a constantly changing key is sent."""
 
 _OPTIONS: Final = {b"COPY": 0, b"REPLACE": 0, b"AUTH": 1, b"AUTH2": 2}
-"""What may stand before KEYS, and how many arguments it has."""
+"""Options allowed before KEYS, with their argument counts."""
 
 
 class Target(msgspec.Struct, frozen=True):
-    """Where keys go."""
+    """The destination server."""
 
     host: str
     port: int
-    login: tuple[bytes, ...]  # a password, or a user and a password; nothing where none is needed
-    timeout_seconds: float  # for how long nothing may happen
+    login: tuple[bytes, ...]  # the AUTH arguments: a password, a user and a password, or empty
+    timeout_seconds: float  # idle timeout
 
 
 class Targets(Protocol):
-    """Connections to other servers; `hypercache.net.resp_server.migrate_pool.TargetConnections` is the one."""
+    """Pool of connections to other servers, implemented by `hypercache.net.resp_server.migrate_pool.TargetConnections`."""
 
     def __len__(self) -> int: ...
 
     def send(self, target: Target, requests: list[list[bytes]], done: Callable[[list[bytes], str], None]) -> None:
-        """Send commands that are answered by one line each. ``done`` later gets the lines, and the error if some are missing."""
+        """Send commands that have one-line replies. ``done`` receives the lines, and an error text if some are missing."""
 
 
-class _Order(msgspec.Struct):
-    """What a client asks for."""
+class _MigrateRequest(msgspec.Struct):
+    """A parsed MIGRATE request."""
 
     target: Target
     database: bytes
@@ -60,92 +60,92 @@ class _Order(msgspec.Struct):
     replaces: bool = False
 
 
-class _Sent(msgspec.Struct):
-    """A key as it is sent."""
+class _SentKey(msgspec.Struct):
+    """The state of a key when it was sent."""
 
-    mark: bytes  # what tells whether it has changed since
-    dumped: bytes | None  # its value; None where there is none any more
-    deadline: int  # when it expires, Unix milliseconds; 0 for never
+    mark: bytes  # version mark, to detect later changes
+    dumped: bytes | None  # the DUMP payload; None if the key no longer exists
+    deadline: int  # Unix milliseconds; 0 for no expiry
 
 
 class _Migration:
-    """Takes keys to a server, in rounds: the first has all, each further one those that have changed meanwhile."""
+    """Sends keys in rounds. The first round sends all of them, and each later one those that changed meanwhile."""
 
-    def __init__(self, session: Session, order: _Order, targets: Targets, done: Callable[[bytes], None]) -> None:
+    def __init__(self, session: Session, request: _MigrateRequest, targets: Targets, done: Callable[[bytes], None]) -> None:
         self._session = session
-        self._order = order
+        self._request = request
         self._targets = targets
         self._done = done
         self._rounds = 0
 
     def start(self, keys: Sequence[bytes]) -> None:
         self._rounds += 1
-        read: dict[bytes, _Sent] = {}
+        read: dict[bytes, _SentKey] = {}
 
-        def took(key: bytes, reply: bytes) -> None:
+        def on_dump(key: bytes, reply: bytes) -> None:
             if not self._rounds:
                 return
             if not reply.startswith(b"*"):
                 self._end(reply)
                 return
             mark, dumped, deadline = elements(reply)
-            there = not dumped.startswith((b"$-1", b"_"))
-            read[key] = _Sent(text_of(elements(mark)[0]), text_of(dumped) if there else None, max(0, int(deadline[1:])))
+            exists = not dumped.startswith((b"$-1", b"_"))
+            read[key] = _SentKey(text_of(elements(mark)[0]), text_of(dumped) if exists else None, max(0, int(deadline[1:])))
             if len(read) == len(keys):
                 self._send({key: read[key] for key in keys})
 
         for key in keys:
             parts = [marks_request([key]), [b"DUMP", key], [b"PEXPIRETIME", key]]
-            submit(self._session, batch_request({}, [key], parts), partial(took, key))
+            submit(self._session, batch_request({}, [key], parts), partial(on_dump, key))
 
     def _end(self, reply: bytes) -> None:
         self._rounds = 0
         self._done(reply)
 
-    def _send(self, read: dict[bytes, _Sent]) -> None:
-        order, again = self._order, self._rounds > 1
+    def _send(self, read: dict[bytes, _SentKey]) -> None:
+        request, again = self._request, self._rounds > 1
         sent = {key: each for key, each in read.items() if each.dumped is not None or again}
         if not sent:
             self._end(simple(b"NOKEY"))
             return
-        requests = [[b"AUTH", *order.target.login]] if order.target.login else []
-        requests.append([b"SELECT", order.database])
-        before = len(requests)
+        requests = [[b"AUTH", *request.target.login]] if request.target.login else []
+        requests.append([b"SELECT", request.database])
+        setup_count = len(requests)
         now_ms = self._session.keyspace.now_ms
         for key, each in sent.items():
             if each.dumped is None:
-                # It was deleted after it had been sent.
+                # The key was deleted after an earlier round sent it.
                 requests.append([b"DEL", key])
                 continue
-            lifetime = max(1, each.deadline - now_ms) if each.deadline else 0
-            replaces = [b"REPLACE"] if order.replaces or again else []
-            requests.append([b"RESTORE", key, b"%d" % lifetime, each.dumped, *replaces])
-        self._targets.send(order.target, requests, lambda lines, fault: self._answered(sent, before, lines, fault))
+            ttl_ms = max(1, each.deadline - now_ms) if each.deadline else 0
+            replaces = [b"REPLACE"] if request.replaces or again else []
+            requests.append([b"RESTORE", key, b"%d" % ttl_ms, each.dumped, *replaces])
+        self._targets.send(request.target, requests, lambda lines, failure: self._on_replies(sent, setup_count, lines, failure))
 
-    def _answered(self, sent: dict[bytes, _Sent], before: int, lines: list[bytes], fault: str) -> None:
-        """Take the answers: of a login, of SELECT, of each key."""
+    def _on_replies(self, sent: dict[bytes, _SentKey], setup_count: int, lines: list[bytes], failure: str) -> None:
+        """Handle the replies to AUTH, SELECT and each key's command."""
         refusal = next((line for line in lines if line.startswith(b"-")), b"")
         reply = OK
         if refusal:
             reply = error(f"ERR Target instance replied with error: {refusal[1:].decode('utf-8', 'surrogateescape')}")
-        elif fault:
-            reply = error(f"IOERR error or timeout {fault}")
-        opened = not any(line.startswith(b"-") for line in lines[:before])
-        arrived = [key for key, line in zip(sent, lines[before:], strict=False) if opened and not line.startswith(b"-")]
-        if self._order.copies or not arrived:
+        elif failure:
+            reply = error(f"IOERR error or timeout {failure}")
+        opened = not any(line.startswith(b"-") for line in lines[:setup_count])
+        arrived = [key for key, line in zip(sent, lines[setup_count:], strict=False) if opened and not line.startswith(b"-")]
+        if self._request.copies or not arrived:
             self._end(reply)
             return
         changed: list[bytes] = []
-        left = len(arrived)
+        remaining = len(arrived)
 
-        def removed(key: bytes, answer: bytes) -> None:
-            nonlocal left, reply
-            left -= 1
-            if answer == null_array(self._session.resp):
+        def removed(key: bytes, result: bytes) -> None:
+            nonlocal remaining, reply
+            remaining -= 1
+            if result == null_array(self._session.resp):
                 changed.append(key)
-            elif not answer.startswith(b"*"):
-                reply = answer
-            if left:
+            elif not result.startswith(b"*"):
+                reply = result
+            if remaining:
                 return
             if not changed or reply != OK:
                 self._end(reply)
@@ -158,44 +158,44 @@ class _Migration:
             submit(self._session, batch_request({key: sent[key].mark}, [key], [[b"DEL", key]]), partial(removed, key))
 
 
-def _places_of_keys(request: Sequence[bytes]) -> Sequence[int]:
-    """Return where the keys stand: the third argument, or, where that is empty, all behind KEYS."""
-    at = 6
-    while at < len(request):
-        name = request[at].upper()
+def _key_positions(request: Sequence[bytes]) -> Sequence[int]:
+    """Return the key positions: the third argument or, if it is empty, all arguments after KEYS."""
+    i = 6
+    while i < len(request):
+        name = request[i].upper()
         if name == b"KEYS":
-            return () if request[3] else range(at + 1, len(request))
-        at += 1 + _OPTIONS.get(name, 0)
+            return () if request[3] else range(i + 1, len(request))
+        i += 1 + _OPTIONS.get(name, 0)
     return (3,) if len(request) > 3 else ()
 
 
-def _read(args: list[bytes]) -> _Order:
+def _parse(args: list[bytes]) -> _MigrateRequest:
     login: tuple[bytes, ...] = ()
     given: set[bytes] = set()
     keys = [args[3]]
-    at = 6
-    while at < len(args):
-        name = args[at].upper()
+    i = 6
+    while i < len(args):
+        name = args[i].upper()
         if name == b"KEYS":
             if args[3]:
                 raise CommandError("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string")
-            keys = args[at + 1 :]
+            keys = args[i + 1 :]
             break
         count = _OPTIONS.get(name)
-        if count is None or at + count >= len(args):
+        if count is None or i + count >= len(args):
             raise CommandError(SYNTAX_ERROR)
         if count:
-            login = tuple(args[at + 1 : at + 1 + count])
+            login = tuple(args[i + 1 : i + 1 + count])
         given.add(name)
-        at += 1 + count
+        i += 1 + count
     timeout_ms = parse_int(args[5])
     database = parse_int(args[4])
     try:
         port = int(args[2])
     except ValueError:
         port = 0
-    target = Target(args[1].decode(errors="replace"), port, login, (timeout_ms if timeout_ms > 0 else _USUAL_MS) / 1000)
-    return _Order(target, b"%d" % database, list(dict.fromkeys(keys)), b"COPY" in given, b"REPLACE" in given)
+    target = Target(args[1].decode(errors="replace"), port, login, (timeout_ms if timeout_ms > 0 else _DEFAULT_TIMEOUT_MS) / 1000)
+    return _MigrateRequest(target, b"%d" % database, list(dict.fromkeys(keys)), b"COPY" in given, b"REPLACE" in given)
 
 
 @command(
@@ -203,7 +203,7 @@ def _read(args: list[bytes]) -> _Order:
     -6,
     "write",
     "Atomically transfers a key from one Redis instance to another.",
-    find_keys=_places_of_keys,
+    find_keys=_key_positions,
     group="generic",
     since="2.6.0",
     access="RW access delete",
@@ -211,14 +211,14 @@ def _read(args: list[bytes]) -> _Order:
     answers_later=True,
 )
 def migrate(session: Session, args: list[bytes]) -> bytes | None:
-    """Hand keys to another server.
+    """Move keys to another server.
 
     ``MIGRATE host port key|"" database milliseconds [COPY] [REPLACE] [AUTH password | AUTH2 user password] [KEYS key …]``
     """
-    order, targets = _read(args), session.server.targets
+    request, targets = _parse(args), session.server.targets
     if targets is None:
         raise CommandError("ERR this server opens no connections")
-    if not order.keys:
+    if not request.keys:
         return simple(b"NOKEY")
-    session.later = lambda done: _Migration(session, order, targets, done).start(order.keys)
+    session.later = lambda done: _Migration(session, request, targets, done).start(request.keys)
     return None

@@ -1,4 +1,4 @@
-"""SORT: the members of a list, a set or a sorted set in another order."""
+"""SORT and SORT_RO."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NOT_NUMBERS: Final = "ERR One or more scores can't be converted into double"
 
 
 class _Options(msgspec.Struct):
-    """What SORT is asked for."""
+    """Parsed SORT options."""
 
     by: bytes | None = None
     gets: list[bytes] = msgspec.field(default_factory=list)
@@ -45,50 +45,50 @@ class _Options(msgspec.Struct):
 
     @property
     def sorts(self) -> bool:
-        """Whether there is anything to sort by: a constant pattern says that there is not."""
+        """Whether to sort at all. A BY pattern without ``*`` disables sorting."""
         return self.by is None or b"*" in self.by
 
 
 def _parse(args: list[bytes], *, may_store: bool, others_elsewhere: bool) -> _Options:
     options = _Options()
-    at = 2
-    while at < len(args):
-        name, left = args[at].upper(), len(args) - at - 1
+    i = 2
+    while i < len(args):
+        name, remaining = args[i].upper(), len(args) - i - 1
         if name in (b"ASC", b"DESC"):
             options.descending = name == b"DESC"
         elif name == b"ALPHA":
             options.alpha = True
-        elif name == b"LIMIT" and left >= 2:
-            options.first, options.count = parse_int(args[at + 1]), parse_int(args[at + 2])
-            at += 2
-        elif name == b"STORE" and left and may_store:
-            at += 1
-            options.target = args[at]
-        elif name in (b"BY", b"GET") and left:
-            at += 1
-            if others_elsewhere and (name == b"GET" or b"*" in args[at]):
+        elif name == b"LIMIT" and remaining >= 2:
+            options.first, options.count = parse_int(args[i + 1]), parse_int(args[i + 2])
+            i += 2
+        elif name == b"STORE" and remaining and may_store:
+            i += 1
+            options.target = args[i]
+        elif name in (b"BY", b"GET") and remaining:
+            i += 1
+            if others_elsewhere and (name == b"GET" or b"*" in args[i]):
                 raise CommandError(f"ERR {name.decode()} option of SORT denied in Cluster mode.")
             if name == b"BY":
-                options.by = args[at]
+                options.by = args[i]
             else:
-                options.gets.append(args[at])
+                options.gets.append(args[i])
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     return options
 
 
 def _by_pattern(session: Session, pattern: bytes, member: bytes, repeats: Repeats) -> bytes | None:
-    """Return what is under the key, or the field of a hash, that a pattern names for a member."""
+    """Substitute a member into a pattern and return the value of that key or hash field."""
     if pattern == b"#":
         repeats.note(member, len(member))
         return member
-    before, star, behind = pattern.partition(b"*")
+    before, star, after = pattern.partition(b"*")
     if not star:
         repeats.add(0)
         return None
-    end, _, field = behind.partition(b"->")
-    key = before + member + (end if field else behind)
+    end, _, field = after.partition(b"->")
+    key = before + member + (end if field else after)
     value: Any = session.store.get(key)
     if field:
         is_hash = value is not None and issubclass(type_of(value).values, Hash)
@@ -110,13 +110,13 @@ def _score(text: bytes | None) -> float:
 def _ordered(session: Session, members: Sequence[bytes], options: _Options) -> list[bytes]:
     repeats = Repeats(session, writes=options.target is not None)
     weights = members if options.by is None else [_by_pattern(session, options.by, member, repeats) for member in members]
-    # What has no weight comes first. Of members with the same score the text decides, so that the order is not any.
+    # Members without a weight come first. Equal scores are ordered by member, so that the result is deterministic.
     ranks: list[Any] = (
         [(weight is not None, weight or b"") for weight in weights]
         if options.alpha
         else [*zip(map(_score, weights), members, strict=True)]
     )
-    return [members[at] for at in sorted(range(len(members)), key=ranks.__getitem__, reverse=options.descending)]
+    return [members[i] for i in sorted(range(len(members)), key=ranks.__getitem__, reverse=options.descending)]
 
 
 def _members_of(session: Session, value: Any, kind: type | None) -> list[bytes]:
@@ -149,24 +149,24 @@ def _sort(session: Session, args: list[bytes], *, may_store: bool) -> bytes:
 
 
 def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
-    places = [1]
-    at = 2
-    while at < len(request):
-        name = request[at].upper()
-        if name == b"STORE" and at + 1 < len(request):
-            places = [1, at + 1]
-        at += {b"LIMIT": 3, b"BY": 2, b"GET": 2, b"STORE": 2}.get(name, 1)
-    return places
+    positions = [1]
+    i = 2
+    while i < len(request):
+        name = request[i].upper()
+        if name == b"STORE" and i + 1 < len(request):
+            positions = [1, i + 1]
+        i += {b"LIMIT": 3, b"BY": 2, b"GET": 2, b"STORE": 2}.get(name, 1)
+    return positions
 
 
-def _reaches(request: Sequence[bytes]) -> str:
-    """Return the error line for who may not read the keys that patterns lead to."""
-    at = 2
-    while at + 1 < len(request):
-        name = request[at].upper()
-        if name == b"GET" or (name == b"BY" and b"*" in request[at + 1]):
+def _pattern_acl_error(request: Sequence[bytes]) -> str:
+    """Return the error for a user without access to all keys if the request uses key patterns, otherwise ""."""
+    i = 2
+    while i + 1 < len(request):
+        name = request[i].upper()
+        if name == b"GET" or (name == b"BY" and b"*" in request[i + 1]):
             return f"ERR {name.decode()} option of SORT denied due to insufficient ACL permissions."
-        at += {b"LIMIT": 3, b"BY": 2, b"STORE": 2}.get(name, 1)
+        i += {b"LIMIT": 3, b"BY": 2, b"STORE": 2}.get(name, 1)
     return ""
 
 
@@ -181,10 +181,10 @@ _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous"
     find_keys=_keys_of,
     access="RO access, OW update",
     wants=lambda request: "TYPES" if len(_keys_of(request)) > 1 else "",
-    reaches=_reaches,
+    reaches=_pattern_acl_error,
 )
 def sort(session: Session, args: list[bytes]) -> bytes:
-    """Answer members in order, or store them.
+    """Reply with the sorted elements, or store them.
 
     ``SORT key [BY pattern] [LIMIT first count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE key]``
     """
@@ -198,8 +198,8 @@ def sort(session: Session, args: list[bytes]) -> bytes:
     "Returns the sorted elements of a list, a set, or a sorted set.",
     keys=(1, 1, 1),
     since="7.0.0",
-    reaches=_reaches,
+    reaches=_pattern_acl_error,
 )
 def sort_ro(session: Session, args: list[bytes]) -> bytes:
-    """Do as SORT, without STORE."""
+    """SORT without the STORE option."""
     return _sort(session, args, may_store=False)

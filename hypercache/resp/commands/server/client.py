@@ -1,4 +1,4 @@
-"""The CLIENT family."""
+"""CLIENT commands."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def check_name(name: bytes) -> None:
 
 
 def _flags(session: Session) -> str:
-    """Return what CLIENT LIST says of a client by letters."""
+    """Return the flag letters for CLIENT LIST."""
     tracking = session.tracking
     return (
         "O" * (session in session.server.observed.monitors)
@@ -96,24 +96,24 @@ def _flags(session: Session) -> str:
 
 
 def _kind(session: Session) -> bytes:
-    """Return the type of a client, as CLIENT LIST and KILL take it."""
+    """Return the client type for the TYPE filter of CLIENT LIST and CLIENT KILL."""
     return b"PUBSUB" if session.channels else b"NORMAL"
 
 
 def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
-    """Return a client's line of CLIENT LIST; ``asked`` is the command with which it asks for that, if it does."""
+    """Return a client's CLIENT LIST line. ``asked`` is the current request if the client describes itself."""
     session = client.session
     now = session.keyspace.now_ms
-    door = client.describe()
-    listens = session.listens
+    conn = client.describe()
+    subs = session.listens
     return (
-        f"id={session.client_id} addr={door['addr']} laddr={door['laddr']} fd={door['fd']} name={session.name.decode()} "
+        f"id={session.client_id} addr={conn['addr']} laddr={conn['laddr']} fd={conn['fd']} name={session.name.decode()} "
         f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={_flags(session)} "
-        f"db={session.keyspace.index_of(session.store)} sub={listens[CHANNEL]} psub={listens[PATTERN]} ssub={listens[SHARD]} "
+        f"db={session.keyspace.index_of(session.store)} sub={subs[CHANNEL]} psub={subs[PATTERN]} ssub={subs[SHARD]} "
         f"multi={-1 if session.transaction is None else len(session.transaction.queued)} "
-        f"qbuf={sum(map(len, request_parts(asked))) if asked else door['qbuf']} "
+        f"qbuf={sum(map(len, request_parts(asked))) if asked else conn['qbuf']} "
         "qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 "
-        f"oll={door['oll']} omem={door['omem']} tot-mem={door['tot-mem']} events={door['events']} cmd={session.last_command} "
+        f"oll={conn['oll']} omem={conn['omem']} tot-mem={conn['tot-mem']} events={conn['events']} cmd={session.last_command} "
         f"user={session.account.name} redir={redirect_of(session)} resp={session.resp} "
         f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()}\n"
     )
@@ -177,7 +177,7 @@ def client_list(session: Session, args: list[bytes]) -> bytes:
 
 @client_command("kill", -3, "Terminates open connections.", flags=_ADMIN)
 def client_kill(session: Session, args: list[bytes]) -> bytes:
-    """Close connections: by address, or by filters."""
+    """Close connections by address or by filters."""
     if len(args) == 3:
         address = args[2].decode(errors="replace")
         matches = [client for client in session.server.clients if client.describe()["addr"] == address]
@@ -188,7 +188,7 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
     if len(args) % 2:
         raise CommandError("ERR syntax error")
     skip_me = True
-    among: Iterable[Client | None] = session.server.clients
+    candidates: Iterable[Client | None] = session.server.clients
     filters: list[Callable[[Client], bool]] = []
     for option, value in zip(args[2::2], args[3::2], strict=True):
         name = option.upper()
@@ -199,8 +199,8 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
         else:
             filters.append(_filter(session, name, value))
             if name == b"ID":
-                among = (session.server.clients.get(int(value)),)
-    matches = [client for client in among if client is not None and all(chosen(client) for chosen in filters)]
+                candidates = (session.server.clients.get(int(value)),)
+    matches = [client for client in candidates if client is not None and all(chosen(client) for chosen in filters)]
     if skip_me:
         matches = [client for client in matches if client.session is not session]
     _kill(session, matches)
@@ -208,7 +208,7 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
 
 
 def _filter(session: Session, name: bytes, value: bytes) -> Callable[[Client], bool]:
-    """Return what one option of CLIENT KILL asks of a client."""
+    """Return the predicate for one CLIENT KILL filter."""
     text = value.decode(errors="replace")
     if name == b"ID":
         number = parse_int(value, "client-id should be greater than 0")
@@ -245,7 +245,7 @@ def _kill(session: Session, clients: list[Client]) -> None:
 
 @client_command("pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN)
 def client_pause(session: Session, args: list[bytes]) -> bytes:
-    """Hold commands back for some milliseconds: all, or those that write."""
+    """Pause all commands, or only writes, for a number of milliseconds."""
     timeout = parse_int(args[2], "timeout is not an integer or out of range")
     if timeout < 0:
         raise CommandError("ERR timeout is negative")
@@ -256,7 +256,7 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
     server = session.server
     now_ms = session.keyspace.now_ms
-    # As in Redis, one that holds more back, or lasts longer, stays.
+    # As in Redis, the stricter mode and the later end time win.
     server.pause_writes_only = mode == b"WRITE" and (server.pause_writes_only or server.pause_until_ms <= now_ms)
     server.pause_until_ms = max(server.pause_until_ms, now_ms + timeout)
     return OK
@@ -291,7 +291,7 @@ def _switch(argument: bytes) -> bool:
 
 @client_command("no-evict", 3, "Sets the client eviction mode of the connection.", "7.0.0", _ADMIN)
 def client_no_evict(session: Session, args: list[bytes]) -> bytes:
-    """Note the wish; no client is ever evicted for memory here."""
+    """Record the flag. Clients are never evicted for memory anyway."""
     session.no_evict = _switch(args[2])
     return OK
 
@@ -304,7 +304,7 @@ def client_no_touch(session: Session, args: list[bytes]) -> bytes:
 
 @client_command("unblock", -3, "Unblocks a client blocked by a blocking command from a different connection.", "5.0.0", _ADMIN)
 def client_unblock(session: Session, args: list[bytes]) -> bytes:
-    """End a client's wait for a key, as its time would, or with an error; answer whether it waited."""
+    """Unblock a client with a timeout reply or an error. Replies with 1 if it was blocked."""
     number = parse_int(args[2])
     if len(args) > 4 or (len(args) == 4 and args[3].upper() not in (b"TIMEOUT", b"ERROR")):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")

@@ -1,4 +1,4 @@
-"""COMMAND: what a client can learn about the commands."""
+"""COMMAND: command introspection."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 _FLAGS: Final = "loading stale"
 _ARGUMENTS_MAX_COUNT: Final = 1024
-"""The descriptions of so many commands' arguments are kept as they are answered: those of all are."""
+"""Size of the cache of encoded argument descriptions; large enough for all commands."""
 
 
-def _shown_flags(entry: Command) -> list[str]:
+def _reported_flags(entry: Command) -> list[str]:
     flags = set(entry.flags)
     specs = specs_of(entry)
     if any((spec["begin_search"]["type"], spec["find_keys"]["type"]) != ("index", "range") for spec in specs):
@@ -35,30 +35,30 @@ def _shown_flags(entry: Command) -> list[str]:
     return sorted(flags)
 
 
-def _told(resp: int, value: Any) -> bytes:
-    """Return a description as a reply; its flags are a set."""
+def _encode(resp: int, value: Any) -> bytes:
+    """Encode nested metadata as a reply. A ``flags`` entry becomes a set."""
     if isinstance(value, dict):
         pairs = [
-            (text(name), set_of(resp, [simple(flag.encode()) for flag in each]) if name == "flags" else _told(resp, each))
+            (text(name), set_of(resp, [simple(flag.encode()) for flag in each]) if name == "flags" else _encode(resp, each))
             for name, each in value.items()
         ]
         return mapping(resp, pairs)
     if isinstance(value, list):
-        return array([_told(resp, each) for each in value])
+        return array([_encode(resp, each) for each in value])
     return integer(value) if isinstance(value, int) else text(value)
 
 
 def command_info(resp: int, entry: Command) -> bytes:
-    """Return what COMMAND INFO answers of one command: the ten elements of Redis 7."""
+    """Encode one command for COMMAND INFO, with the 10 elements of Redis 7."""
     return array(
         [
             text(entry.name),
             integer(entry.arity),
-            set_of(resp, [simple(flag.encode()) for flag in _shown_flags(entry)]),
+            set_of(resp, [simple(flag.encode()) for flag in _reported_flags(entry)]),
             *(integer(number) for number in legacy_range(entry)),
             set_of(resp, [simple(f"@{category}".encode()) for category in entry.categories]),
             set_of(resp, [bulk(tip) for tip in TIPS.get(entry.name, ())]),
-            _told(resp, specs_of(entry)),
+            _encode(resp, specs_of(entry)),
             array([command_info(resp, sub) for sub in entry.subcommands.values()]),
         ]
     )
@@ -66,9 +66,9 @@ def command_info(resp: int, entry: Command) -> bytes:
 
 @lru_cache(maxsize=_ARGUMENTS_MAX_COUNT)
 def _arguments(resp: int, name: str) -> bytes:
-    """Return a command's arguments as a reply; empty where it has none."""
+    """Encode a command's argument descriptions; empty if it has none."""
     arguments = arguments_of(name)
-    return _told(resp, arguments) if arguments else b""
+    return _encode(resp, arguments) if arguments else b""
 
 
 def _docs(resp: int, entry: Command) -> bytes:
@@ -87,10 +87,10 @@ def key_positions(entry: Command, args: list[bytes]) -> Sequence[int]:
         raise CommandError("ERR The command has no key arguments")
     if not entry.accepts(len(args)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    places = key_places(entry, args)
-    if not places and not entry.runs_script:
+    positions = key_places(entry, args)
+    if not positions and not entry.runs_script:
         raise CommandError("ERR The command has no key arguments")
-    return places
+    return positions
 
 
 def _entry_of(session: Session, args: list[bytes]) -> Command:
@@ -110,37 +110,37 @@ def command_count(session: Session, args: list[bytes]) -> bytes:
 
 @_command("command|info", -2, _FLAGS, "Returns information about commands.", since="2.8.13")
 def command_info_command(session: Session, args: list[bytes]) -> bytes:
-    """Answer details of the named commands, of all where none is named."""
+    """Describe the named commands, or all."""
     table = session.server.table
     names = args[2:] or [name.encode() for name in table.commands]
     found = [table.named(name) for name in names]
-    infos = [nil(session.resp) if entry is None else _once(session, entry, command_info) for entry in found]
+    infos = [nil(session.resp) if entry is None else _cached(session, entry, command_info) for entry in found]
     check_repeats(session, infos, len)
     return array(infos)
 
 
-def _once(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
-    """Return what is told of a command, encoded once: clients of clusters ask for all, which takes tens of milliseconds."""
-    told, key = session.server.table.told, (describe, entry.name, session.resp)
-    if key not in told:
-        told[key] = describe(session.resp, entry)
-    return told[key]
+def _cached(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
+    """Return a command's cached description. Cluster clients request all of them, which takes tens of milliseconds."""
+    cache, key = session.server.table.told, (describe, entry.name, session.resp)
+    if key not in cache:
+        cache[key] = describe(session.resp, entry)
+    return cache[key]
 
 
 @_command("command|docs", -2, _FLAGS, "Returns documentation of commands.", since="7.0.0")
 def command_docs(session: Session, args: list[bytes]) -> bytes:
-    """Answer a summary of the named commands, of all where none is named."""
+    """Reply with the documentation of the named commands, or of all."""
     table = session.server.table
     names = args[2:] or [name.encode() for name in table.commands]
     found = [entry for name in names if (entry := table.named(name)) is not None]
-    pairs = [(text(entry.name), _once(session, entry, _docs)) for entry in found]
+    pairs = [(text(entry.name), _cached(session, entry, _docs)) for entry in found]
     check_repeats(session, pairs, lambda pair: len(pair[1]))
     return mapping(session.resp, pairs)
 
 
 @_command("command|list", -2, _FLAGS, "Returns a list of command names.", since="7.0.0")
 def command_list(session: Session, args: list[bytes]) -> bytes:
-    """Answer the names: all, or filtered by pattern, category or module."""
+    """List command names, optionally filtered by pattern, category or module."""
     entries = [each for entry in session.server.table.commands.values() for each in (entry, *entry.subcommands.values())]
     if len(args) > 2:
         if len(args) != 5 or args[2].upper() != b"FILTERBY":
@@ -162,19 +162,19 @@ def command_list(session: Session, args: list[bytes]) -> bytes:
 @_command("command|getkeys", -4, _FLAGS, "Extracts the key names from a command.", since="2.8.13")
 def command_getkeys(session: Session, args: list[bytes]) -> bytes:
     inner = args[2:]
-    return array([bulk(inner[at]) for at in key_positions(_entry_of(session, inner), inner)])
+    return array([bulk(inner[position]) for position in key_positions(_entry_of(session, inner), inner)])
 
 
 @_command("command|getkeysandflags", -4, _FLAGS, "Extracts the key names and access flags.", since="7.0.0")
 def command_getkeysandflags(session: Session, args: list[bytes]) -> bytes:
-    """Answer the keys of a whole command, each with how it is accessed."""
+    """Reply with the keys of a complete command, each with its access flags."""
     inner = args[2:]
     entry = _entry_of(session, inner)
-    ways = [[simple(flag.encode()) for flag in way.split()] for way in entry.access_of(inner)]
+    key_flags = [[simple(flag.encode()) for flag in flags.split()] for flags in entry.access_of(inner)]
     return array(
         [
-            array([bulk(inner[at]), set_of(session.resp, ways[min(place, len(ways) - 1)])])
-            for place, at in enumerate(key_positions(entry, inner))
+            array([bulk(inner[position]), set_of(session.resp, key_flags[min(i, len(key_flags) - 1)])])
+            for i, position in enumerate(key_positions(entry, inner))
         ]
     )
 

@@ -1,4 +1,4 @@
-"""The connection family: PING ECHO HELLO AUTH SELECT QUIT RESET."""
+"""Connection commands: PING, ECHO, HELLO, AUTH, SELECT, QUIT and RESET."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 _GROUP = "connection"
 _CACHING_VERSION: Final = b"7.4.0"
-"""What HELLO says: from this version on redis-py and Jedis use CLIENT TRACKING, and they look at it for nothing else."""
+"""Version reported by HELLO. redis-py and Jedis require it for CLIENT TRACKING, and use it for nothing else."""
 
 
 def _greetings(version: int, *, clustered: bool) -> tuple[bytes, bytes]:
-    """Return what HELLO answers, up to the client's number and from there on."""
+    """Return the parts of the HELLO reply before and after the client ID."""
     about: list[tuple[bytes, bytes | int]] = [
         (b"server", b"redis"),
         (b"version", _CACHING_VERSION),
@@ -33,8 +33,8 @@ def _greetings(version: int, *, clustered: bool) -> tuple[bytes, bytes]:
     ]
     about += [(b"mode", b"cluster" if clustered else b"standalone"), (b"role", b"master")]
     pairs = [(bulk(name), integer(value) if isinstance(value, int) else bulk(value)) for name, value in about]
-    before, _, behind = mapping(version, [*pairs, (bulk(b"modules"), array([]))]).partition(bulk(b""))
-    return before, behind
+    before, _, after = mapping(version, [*pairs, (bulk(b"modules"), array([]))]).partition(bulk(b""))
+    return before, after
 
 
 _GREETINGS: Final = {
@@ -47,7 +47,7 @@ _command = partial(command, group=_GROUP)
 
 @_command("ping", -1, "fast", "Returns the server's liveliness response.")
 def ping(session: Session, args: list[bytes]) -> bytes:
-    """Answer PONG, or the argument."""
+    """Reply with PONG, or echo the argument."""
     if len(args) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
     if session.only_listens:
@@ -62,7 +62,7 @@ def echo(session: Session, args: list[bytes]) -> bytes:
 
 @_command("auth", -2, "noscript loading stale fast no_auth allow_busy", "Authenticates the connection.")
 def auth(session: Session, args: list[bytes]) -> bytes:
-    """Say who the client is: ``AUTH [username] password``."""
+    """Authenticate: ``AUTH [username] password``."""
     if len(args) > 3:
         raise CommandError("ERR syntax error")
     users = session.server.users
@@ -85,20 +85,20 @@ def hello(session: Session, args: list[bytes]) -> bytes:
         version = parse_int(args[1], "Protocol version is not an integer or out of range")
         if version not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    at = 2
-    while at < len(args):
-        option = args[at].upper()
-        left = len(args) - 1 - at
-        if option == b"AUTH" and left >= 2:
-            credentials = (args[at + 1], args[at + 2])
-            at += 3
-        elif option == b"SETNAME" and left >= 1:
-            name = args[at + 1]
+    i = 2
+    while i < len(args):
+        option = args[i].upper()
+        remaining = len(args) - 1 - i
+        if option == b"AUTH" and remaining >= 2:
+            credentials = (args[i + 1], args[i + 2])
+            i += 3
+        elif option == b"SETNAME" and remaining >= 1:
+            name = args[i + 1]
             check_name(name)
-            at += 2
+            i += 2
         else:
-            shown = args[at].decode("utf-8", "surrogateescape")
-            raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
+            option_name = args[i].decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Syntax error in HELLO option '{option_name}'")
     if credentials is not None:
         session.server.users.authenticate(session, *credentials)
     if not session.authenticated:
@@ -109,7 +109,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     if name is not None:
         session.name = name
     session.resp = version
-    # Each client asks it first, and those of pools that do not last ask it often.
+    # Pre-encoded: every client starts with HELLO, and short-lived pools send it often.
     greeting, rest = _GREETINGS[version, session.clustered]
     return greeting + integer(session.client_id) + rest
 
@@ -127,21 +127,24 @@ def select(session: Session, args: list[bytes]) -> bytes | None:
         return OK
     if len(name) > STORE_NAME_MAX_BYTES:
         raise CommandError("ERR no such store")
-    shown = name.decode("utf-8", "replace")
-    if _choose(session, shown):
+    store_name = name.decode("utf-8", "replace")
+    if _select_named(session, store_name):
         return OK
 
-    def level(done: Callable[[bytes], None]) -> None:
-        # Another node may have made it, and this one not heard of that yet.
+    def find_store(done: Callable[[bytes], None]) -> None:
+        # Another node may have created the store before this node applied that change.
         stores.find(
-            shown, lambda failed: done(failed or (OK if _choose(session, shown) else error(f"ERR no such store '{shown}'")))
+            store_name,
+            lambda failed: done(
+                failed or (OK if _select_named(session, store_name) else error(f"ERR no such store '{store_name}'"))
+            ),
         )
 
-    session.later = level
+    session.later = find_store
     return None
 
 
-def _choose(session: Session, name: str) -> bool:
+def _select_named(session: Session, name: str) -> bool:
     store = session.keyspace.named(name)
     if store is None:
         return False

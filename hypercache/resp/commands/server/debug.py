@@ -1,4 +1,4 @@
-"""DEBUG: what tests of Redis' clients, and its own, ask of a server; only where a setting allows it (``resp.debug_command``)."""
+"""DEBUG subcommands used by the test suites of Redis and its clients. Enabled by ``resp.debug_command``."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
     Answerer = Callable[[Session, list[bytes]], bytes]
 
-_NOTHING: Final = bytes(20)
+_ZERO_DIGEST: Final = bytes(20)
 _FOOTER_BYTES: Final = 11
-"""What DUMP has beside a value: its type, a version, a check."""
+"""Overhead of a DUMP payload: type, version and checksum."""
 
 _LOCAL: Final = ("127.", "[::1]", "unix:", "/")
-"""How the addresses of this machine's clients begin."""
+"""Address prefixes of local clients."""
 
 _SLEEP_MAX_SECONDS: Final = 60.0
 _POPULATED_MAX_COUNT: Final = 10_000_000
@@ -73,50 +73,50 @@ _HELP: Final = (
 )
 
 
-def _sleeps(sleep: Callable[[float], None]) -> Answerer:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _sleep_handler(sleep: Callable[[float], None]) -> Answerer:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         try:
             seconds = min(max(0.0, float(args[0])), _SLEEP_MAX_SECONDS)
         except ValueError:
             raise CommandError("ERR value is not a valid float") from None
         sleep(seconds)
         if not session.scripted:
-            # For what comes in the same transaction; in a script time stands still.
+            # Advance the clock for later commands of the same transaction. In a script, time is frozen.
             session.keyspace.advance(session.keyspace.now_ms + int(seconds * 1000))
         return OK
 
-    return answer
+    return handler
 
 
 def _object(session: Session, args: list[bytes]) -> bytes:
-    held = session.store.held(args[0])
-    if held is None:
+    details = session.store.held(args[0])
+    if details is None:
         raise CommandError("ERR no such key")
-    value, place, idle = held
+    value, address, idle = details
     length = len(dump(value, crc64)) - _FOOTER_BYTES
     encoding = type_of(value).encoding(value, session.server.packing)
     shown = f"refcount:1 encoding:{encoding} serializedlength:{length} lru:{idle} lru_seconds_idle:{idle}"
-    return simple(f"Value at:{place:#x} {shown}".encode())
+    return simple(f"Value at:{address:#x} {shown}".encode())
 
 
 def _digest(session: Session, args: list[bytes]) -> bytes:
     keyspace = session.keyspace
-    whole = _NOTHING
+    digest = _ZERO_DIGEST
     for index in range(keyspace.databases):
         store = keyspace.by_index(index)
         if store is None or not len(store):
             continue
-        whole = followed(whole, index.to_bytes(4))
+        digest = followed(digest, index.to_bytes(4))
         for key in list(store.keys()):
-            value = digest_of(store.peek(key), followed(_NOTHING, key), expires=bool(store.deadline(key)))
-            whole = joined(whole, value)
-    return simple(whole.hex().encode())
+            value = digest_of(store.peek(key), followed(_ZERO_DIGEST, key), expires=bool(store.deadline(key)))
+            digest = joined(digest, value)
+    return simple(digest.hex().encode())
 
 
 def _digest_values(session: Session, args: list[bytes]) -> bytes:
     store = session.store
     values = [(store.peek(key), bool(store.deadline(key))) for key in args]
-    digests = [_NOTHING if value is None else digest_of(value, expires=expires) for value, expires in values]
+    digests = [_ZERO_DIGEST if value is None else digest_of(value, expires=expires) for value, expires in values]
     return array([simple(digest.hex().encode()) for digest in digests])
 
 
@@ -153,7 +153,7 @@ def _protocol(session: Session, args: list[bytes]) -> bytes:
     numbers = [integer(number) for number in range(3)]
     big = b"1234567999999999999999999999999999999"
     attribute = b"|1\r\n" + bulk(b"key-popularity") + array([bulk(b"key:123"), integer(90)]) if resp == 3 else b""
-    answers = {
+    replies = {
         b"string": bulk(b"Hello World"),
         b"integer": integer(12345),
         b"double": double(resp, 3.141),
@@ -161,7 +161,7 @@ def _protocol(session: Session, args: list[bytes]) -> bytes:
         b"null": nil(resp),
         b"array": array(numbers),
         b"set": set_of(resp, numbers),
-        b"map": mapping(resp, [(number, boolean(resp, value=at == 1)) for at, number in enumerate(numbers)]),
+        b"map": mapping(resp, [(number, boolean(resp, value=i == 1)) for i, number in enumerate(numbers)]),
         b"attrib": attribute + bulk(b"Some real reply following the attribute"),
         b"true": boolean(resp, value=True),
         b"false": boolean(resp, value=False),
@@ -172,11 +172,11 @@ def _protocol(session: Session, args: list[bytes]) -> bytes:
         if resp == 2:
             raise CommandError("ERR RESP2 is not supported by this command")
         return push(resp, [bulk(b"server-cpu-usage"), integer(42)]) + bulk(b"Some real reply following the push reply")
-    if name not in answers:
+    if name not in replies:
         raise CommandError(
-            f"ERR Wrong protocol type name. Please use one of the following: {'|'.join(map(bytes.decode, answers))}|push"
+            f"ERR Wrong protocol type name. Please use one of the following: {'|'.join(map(bytes.decode, replies))}|push"
         )
-    return answers[name]
+    return replies[name]
 
 
 def _set_active_expire(session: Session, args: list[bytes]) -> bytes:
@@ -204,12 +204,12 @@ def _packed_threshold(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-def _logs(log: Callable[[str], None]) -> Answerer:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _log_handler(log: Callable[[str], None]) -> Answerer:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         log(args[0].decode(errors="replace"))
         return OK
 
-    return answer
+    return handler
 
 
 def _accept(session: Session, args: list[bytes]) -> bytes:
@@ -217,7 +217,7 @@ def _accept(session: Session, args: list[bytes]) -> bytes:
 
 
 def debug_command(allowed: str, sleep: Callable[[float], None], log: Callable[[str], None]) -> Command:
-    """Return DEBUG. ``allowed`` is ``local`` for clients of this machine, ``yes`` for all. ``sleep`` blocks the whole node."""
+    """Build DEBUG. ``allowed`` is ``local`` for local clients or ``yes`` for all. ``sleep`` blocks the whole node."""
     subcommands: dict[bytes, tuple[int, int, Answerer]] = {
         b"change-repl-id": (0, 0, _accept),
         b"digest": (0, 0, _digest),
@@ -225,7 +225,7 @@ def debug_command(allowed: str, sleep: Callable[[float], None], log: Callable[[s
         b"error": (1, 1, lambda session, args: error(args[0].decode("utf-8", "surrogateescape"))),
         b"help": (0, 0, lambda session, args: help_lines("DEBUG", _HELP)),
         b"loadaof": (0, 0, _reload),
-        b"log": (1, 1, _logs(log)),
+        b"log": (1, 1, _log_handler(log)),
         b"object": (1, 1, _object),
         b"pause-cron": (1, 1, _pause_cron),
         b"populate": (1, 3, _populate),
@@ -235,19 +235,19 @@ def debug_command(allowed: str, sleep: Callable[[float], None], log: Callable[[s
         b"replybuffer": (2, 2, _accept),
         b"set-active-expire": (1, 1, _set_active_expire),
         b"set-disable-deny-scripts": (1, 1, _disable_deny_scripts),
-        b"sleep": (1, 1, _sleeps(sleep)),
+        b"sleep": (1, 1, _sleep_handler(sleep)),
         b"stringmatch-len": (2, 2, lambda session, args: integer(1 if Glob(args[0]).matches(args[1]) else 0)),
     }
 
     @command("debug", -2, "admin noscript loading stale protected", "A container for debugging commands.", group="server")
     def debug(session: Session, args: list[bytes]) -> bytes:
-        """Run what the first argument names."""
+        """Dispatch to the subcommand."""
         if allowed == "local" and not session.scripted and not session.address.startswith(_LOCAL):
             raise CommandError(_NOT_ALLOWED)
-        least, most, answer = subcommands.get(args[1].lower(), (1, 0, _accept))
-        if not least <= len(args) - 2 <= most:
+        min_args, max_args, handler = subcommands.get(args[1].lower(), (1, 0, _accept))
+        if not min_args <= len(args) - 2 <= max_args:
             shown = args[1][:128].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown}'. Try DEBUG HELP.")
-        return answer(session, args[2:])
+        return handler(session, args[2:])
 
     return debug

@@ -1,4 +1,4 @@
-"""INFO's sections and their text."""
+"""INFO sections and formatting."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _UNITS: Final = ((1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"))
 
 
 def human(size: int) -> str:
-    """Return a size as Redis shows it: ``1.50M``."""
+    """Format a size as Redis does: ``1.50M``."""
     for unit, letter in _UNITS:
         if size >= unit:
             return f"{size / unit:.2f}{letter}"
@@ -67,7 +67,7 @@ def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
 def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     used = server.keyspace.used_bytes()
     peak = server.keyspace.peak_bytes
-    bound = server.keyspace.maxmemory
+    limit = server.keyspace.maxmemory
     libraries = [] if server.libraries is None else server.libraries.all().values()
     return {
         "used_memory": used,
@@ -82,12 +82,12 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "number_of_cached_scripts": len(server.scripting.scripts),
         "number_of_functions": sum(len(library.functions) for library in libraries),
         "number_of_libraries": len(libraries),
-        "maxmemory": bound,
-        "maxmemory_human": human(bound),
+        "maxmemory": limit,
+        "maxmemory_human": human(limit),
         "maxmemory_policy": _setting(server, "maxmemory-policy"),
         "mem_not_counted_for_evict": 0,
         "active_defrag_running": 0,
-        # Of what was emptied. To know whether there is more, a little of it is freed.
+        # Flushed data that is not yet freed. Checking for it frees a small part.
         "lazyfree_pending_objects": sum(store.release_one() for store in server.keyspace.all_stores()),
     }
 
@@ -116,7 +116,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "pubsub_channels": channels.count_of(CHANNEL),
         "pubsub_patterns": channels.count_of(PATTERN),
         "pubsubshard_channels": channels.count_of(SHARD),
-        # Snapshots are written without one.
+        # Snapshots are written without forking.
         "latest_fork_usec": 0,
         "total_forks": 0,
         "migrate_cached_sockets": 0 if server.targets is None else len(server.targets),
@@ -128,13 +128,13 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _commandstats(server: ServerContext) -> Mapping[str, str | int | float]:
-    return {f"cmdstat_{entry.name}": _of_command(entry) for entry in server.table.called()}
+    return {f"cmdstat_{entry.name}": _command_stats(entry) for entry in server.table.called()}
 
 
-def _of_command(entry: Command) -> str:
+def _command_stats(entry: Command) -> str:
     total_us = entry.durations.total_ns / 1000
-    took = f"usec={total_us:.0f},usec_per_call={total_us / max(1, entry.calls):.2f}"
-    return f"calls={entry.calls},{took},rejected_calls={entry.rejections},failed_calls={entry.failures}"
+    timing = f"usec={total_us:.0f},usec_per_call={total_us / max(1, entry.calls):.2f}"
+    return f"calls={entry.calls},{timing},rejected_calls={entry.rejections},failed_calls={entry.failures}"
 
 
 def _errorstats(server: ServerContext) -> Mapping[str, str | int | float]:
@@ -154,8 +154,8 @@ def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _keyspace(session: Session) -> Mapping[str, str | int | float]:
-    """Return what this node holds; to clients of Redis Cluster, which add up what all nodes say, what it is the primary of."""
-    shown = {}
+    """Return this node's key counts. Cluster clients sum over all nodes, so they see only the primary slots."""
+    fields = {}
     keyspace, router = session.keyspace, session.server.router
     for store in keyspace.all_stores():
         keys, expires = len(store), store.volatile
@@ -166,8 +166,8 @@ def _keyspace(session: Session) -> Mapping[str, str | int | float]:
         if keys:
             index = keyspace.index_of(store)
             name = f"db{index}" if index >= 0 else f"store_{store.name}"
-            shown[name] = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
-    return shown
+            fields[name] = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
+    return fields
 
 
 _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int | float]]]] = {
@@ -182,27 +182,27 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int |
     "errorstats": _errorstats,
     "latencystats": _latencystats,
 }
-"""In Redis' order; those who wire a node add fields, and sections (`ServerContext.sections`)."""
+"""In Redis' order. The node's wiring adds fields and sections (`ServerContext.sections`)."""
 
 
-def _whole(server: ServerContext, name: str) -> Mapping[str, str | int | float]:
-    """Return a section with what others add to it."""
+def _section(server: ServerContext, name: str) -> Mapping[str, str | int | float]:
+    """Return a section including the fields that other components add."""
     others = server.sections.get(name)
     return {**_SECTIONS[name](server), **({} if others is None else others())}
 
 
 def info_text(session: Session, wanted: set[str]) -> str:
-    """Return INFO's text. ``wanted`` has section names in lower case; ``default``, ``all`` and ``everything`` as Redis has them."""
+    """Return INFO's text. ``wanted`` has lower-case section names, or ``default``, ``all`` or ``everything`` as in Redis."""
     server = session.server
     server.settle()
     producers: dict[str, Callable[[], Mapping[str, str | int | float]]] = {
-        **{name: partial(_whole, server, name) for name in _SECTIONS},
+        **{name: partial(_section, server, name) for name in _SECTIONS},
         **{name: produce for name, produce in server.sections.items() if name not in _SECTIONS},
         # Last, as in Redis.
         "keyspace": partial(_keyspace, session),
     }
     if session.clustered:
-        producers["server"] = lambda: {**_whole(server, "server"), "redis_mode": "cluster"}
+        producers["server"] = lambda: {**_section(server, "server"), "redis_mode": "cluster"}
     everything = bool(wanted & _EVERYTHING)
     by_default = "default" in wanted
     parts = []

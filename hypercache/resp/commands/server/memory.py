@@ -1,4 +1,4 @@
-"""The MEMORY family: what keys take, and the node."""
+"""MEMORY commands."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PEAK_RATIO: Final = 1.5
 _FRAGMENTATION_RATIO: Final = 1.4
 _FRAGMENTED_BYTES: Final = 10 << 20
 _CLIENT_BYTES: Final = 200 << 10
-"""From where on MEMORY DOCTOR says something; the bounds are Redis'."""
+"""Thresholds of MEMORY DOCTOR, the same as in Redis."""
 
 
 _command = partial(command, group=_GROUP, since="4.0.0")
@@ -42,18 +42,18 @@ def memory_usage(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if used is None else integer(used)
 
 
-def _of_process(session: Session) -> Mapping[str, str | int | float]:
-    """Return what INFO says of the process' memory, where anybody knows it."""
-    tell = session.server.sections.get("memory")
-    return {} if tell is None else tell()
+def _process_memory(session: Session) -> Mapping[str, str | int | float]:
+    """Return the process memory fields of INFO, if available."""
+    section = session.server.sections.get("memory")
+    return {} if section is None else section()
 
 
 @_command("memory|stats", 2, "", "Returns details about memory usage.")
 def memory_stats(session: Session, args: list[bytes]) -> bytes:
-    """Answer what the stores take, and the process besides."""
-    keyspace, resp, process = session.keyspace, session.resp, _of_process(session)
+    """Reply with the memory usage of the stores and the process."""
+    keyspace, resp, process = session.keyspace, session.resp, _process_memory(session)
     used, keys = keyspace.used_bytes(), sum(map(len, keyspace.all_stores()))
-    whole = {
+    sizes = {
         "peak.allocated": keyspace.peak_bytes,
         "total.allocated": used,
         "startup.allocated": process.get("used_memory_startup"),
@@ -64,7 +64,7 @@ def memory_stats(session: Session, args: list[bytes]) -> bytes:
         "dataset.bytes": used,
         "fragmentation.bytes": process.get("mem_fragmentation_bytes"),
     }
-    pairs = [(text(name), integer(int(number))) for name, number in whole.items() if number is not None]
+    pairs = [(text(name), integer(int(number))) for name, number in sizes.items() if number is not None]
     ratios = {
         "dataset.percentage": 100.0 if used else 0.0,
         "peak.percentage": 100 * used / max(1, keyspace.peak_bytes),
@@ -75,21 +75,23 @@ def memory_stats(session: Session, args: list[bytes]) -> bytes:
 
 @_command("memory|doctor", 2, "", "Outputs a memory problems report.")
 def memory_doctor(session: Session, args: list[bytes]) -> bytes:
-    keyspace, process = session.keyspace, _of_process(session)
-    used, peak, bound = keyspace.used_bytes(), keyspace.peak_bytes, keyspace.maxmemory
+    keyspace, process = session.keyspace, _process_memory(session)
+    used, peak, limit = keyspace.used_bytes(), keyspace.peak_bytes, keyspace.maxmemory
     ratio, wasted = (float(process.get(f"mem_fragmentation_{name}", 0)) for name in ("ratio", "bytes"))
-    held = float(process.get("mem_clients_normal", 0)) / max(1, len(session.server.clients))
+    client_bytes = float(process.get("mem_clients_normal", 0)) / max(1, len(session.server.clients))
     found = []
     if used > _SMALL_BYTES and peak > _PEAK_RATIO * used:
         found.append(
             f"The stores have taken {human(peak)}, and take {human(used)} now: the process may keep what is free for a while."
         )
-    if bound and used > 0.95 * bound:
-        found.append(f"The stores take {human(used)} of {human(bound)} (maxmemory): keys are evicted, or writes refused.")
+    if limit and used > 0.95 * limit:
+        found.append(f"The stores take {human(used)} of {human(limit)} (maxmemory): keys are evicted, or writes refused.")
     if ratio > _FRAGMENTATION_RATIO and wasted > _FRAGMENTED_BYTES:
         found.append(f"The process has {ratio:.2f} times the memory that it needs: pieces that are free lie among others.")
-    if held > _CLIENT_BYTES:
-        found.append(f"Clients have {human(int(held))} in their buffers on average: some send too much at once, or do not read.")
+    if client_bytes > _CLIENT_BYTES:
+        found.append(
+            f"Clients have {human(int(client_bytes))} in their buffers on average: some send too much at once, or do not read."
+        )
     if not found:
         found = ["The stores take little memory yet." if used < _SMALL_BYTES else "Nothing stands out."]
     return verbatim(session.resp, "".join(f"{line}\n" for line in found))
@@ -102,7 +104,7 @@ def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
 
 @_command("memory|purge", 2, "", "Asks the allocator to release memory.")
 def memory_purge(session: Session, args: list[bytes]) -> bytes:
-    """Give back to the system what lies free among what is in use, where the C library can (glibc)."""
+    """Return free heap memory to the operating system, if the C library supports it (glibc)."""
     if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
         trim(ctypes.c_size_t(0))
     return OK

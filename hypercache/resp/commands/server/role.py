@@ -1,4 +1,4 @@
-"""Commands that operators and their tools ask, whatever the node holds."""
+"""ROLE, LOLWUT and MODULE, for compatibility with Redis tools."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ _command = partial(command, group=_GROUP)
     belongs="admin dangerous",
 )
 def role(session: Session, args: list[bytes]) -> bytes:
-    """Answer as a master without replicas: every node takes reads and writes, and sends them where they belong."""
+    """Reply as a master without replicas, because every node accepts reads and writes and routes them."""
     return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
 
 
 @_command("lolwut", -1, "readonly fast", "Returns the Redis version.", since="5.0.0")
 def lolwut(session: Session, args: list[bytes]) -> bytes:
-    """Answer the version, as Redis 7 does, which draws nothing."""
+    """Reply with the version and no artwork, as Redis 7 does."""
     return verbatim(session.resp, f"Redis ver. {session.server.redis_version}\n")
 
 
 def _refuses_module(name: str, arity: int, summary: str, since: str = "4.0.0") -> Command:
-    """Return a subcommand of MODULE that is refused: a node's plug-ins are installed with it."""
+    """Build a MODULE subcommand that always fails. Plug-ins are installed with the node."""
 
     @command(f"module|{name}", arity, "admin noscript no_async_loading", summary, group=_GROUP, since=since)
     def refuse(session: Session, args: list[bytes]) -> bytes:
@@ -50,7 +50,7 @@ def _refuses_module(name: str, arity: int, summary: str, since: str = "4.0.0") -
 
 @_command("module|list", 2, "admin noscript", "Returns all loaded modules.", since="4.0.0")
 def module_list(session: Session, args: list[bytes]) -> bytes:
-    """Answer none: clients may rely on nothing that a module of Redis has."""
+    """Reply with an empty list, so that clients assume no Redis module features."""
     return EMPTY_ARRAY
 
 

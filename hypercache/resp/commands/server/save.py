@@ -1,4 +1,4 @@
-"""What is kept on disk: SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN."""
+"""Persistence commands: SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN."""
 
 from __future__ import annotations
 
@@ -21,33 +21,33 @@ _RUNNING: Final = "ERR Background save already in progress"
 
 
 class Saving(Protocol):
-    """What a node keeps of its own stores; `hypercache.roles.wiring.persistence.LocalPersistence` is the one."""
+    """A node's local persistence, implemented by `hypercache.roles.wiring.persistence.LocalPersistence`."""
 
     @property
     def mode(self) -> str:
-        """How it keeps them: ``none``, ``snapshot``, ``log`` or ``storage``."""
+        """The persistence mode: ``none``, ``snapshot``, ``log`` or ``storage``."""
 
     @property
     def saving(self) -> bool:
-        """Whether a snapshot is being made."""
+        """Whether a snapshot is in progress."""
 
     @property
     def fault(self) -> str:
-        """Why no snapshot can be begun now; empty where nothing speaks against it."""
+        """The reason why a snapshot cannot start now, or ""."""
 
     @property
     def last_save_ms(self) -> int:
-        """When the last snapshot was begun, or else the node was started, Unix milliseconds."""
+        """Start time of the last snapshot, or else of the node, in Unix milliseconds."""
 
     def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
-        """Make a snapshot, after any that is under way. ``told`` gets None or the error. ``hurried`` makes it without pauses."""
+        """Write a snapshot after any in progress. The callback receives None or the error. ``hurried`` disables throttling."""
 
     def shutdown(self, save: bool | None) -> None:
-        """Stop the node; ``save`` says whether a snapshot is made before, None that the settings say it."""
+        """Stop the node. ``save`` says whether to write a snapshot first; None follows the settings."""
 
 
 def _saving(session: Session, *modes: str) -> Saving:
-    """Return what keeps the stores, where it does so in one of these ways. Raises CommandError where it does not."""
+    """Return the node's persistence. Raises CommandError unless its mode is one of ``modes``."""
     saving = session.server.saving
     if saving is None or saving.mode not in modes:
         mode = "none" if saving is None else saving.mode
@@ -55,8 +55,8 @@ def _saving(session: Session, *modes: str) -> Saving:
     return saving
 
 
-def _able(session: Session, *modes: str) -> Saving:
-    """Return what makes a snapshot. Raises CommandError where nothing does so in one of these ways, or it cannot now."""
+def _ready_to_save(session: Session, *modes: str) -> Saving:
+    """Like `_saving`, but also raises CommandError if a snapshot cannot start now."""
     saving = _saving(session, *modes)
     if saving.fault:
         raise CommandError(f"ERR {saving.fault}")
@@ -68,23 +68,23 @@ _command = partial(command, group=_GROUP)
 
 @_command("save", 1, _ADMIN, "Synchronously saves the stores to disk.")
 def save(session: Session, args: list[bytes]) -> None:
-    """Make a snapshot, and answer when it is made; others are served meanwhile."""
-    saving = _able(session, "snapshot", "log")
+    """Write a snapshot and reply when it is complete. Other clients are served meanwhile."""
+    saving = _ready_to_save(session, "snapshot", "log")
     if saving.saving:
         raise CommandError(_RUNNING)
 
     def start(reply: Callable[[bytes], None]) -> None:
-        saving.save(lambda fault: reply(OK if fault is None else error(f"ERR {fault}")), hurried=True)
+        saving.save(lambda failure: reply(OK if failure is None else error(f"ERR {failure}")), hurried=True)
 
     session.later = start
 
 
 @_command("bgsave", -1, _ADMIN, "Asynchronously saves the stores to disk.")
 def bgsave(session: Session, args: list[bytes]) -> bytes:
-    """Begin a snapshot: ``BGSAVE [SCHEDULE]``."""
+    """Start a snapshot: ``BGSAVE [SCHEDULE]``."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise CommandError(SYNTAX_ERROR)
-    saving = _able(session, "snapshot", "log")
+    saving = _ready_to_save(session, "snapshot", "log")
     running = saving.saving
     if running and len(args) == 1:
         raise CommandError(_RUNNING)
@@ -94,8 +94,8 @@ def bgsave(session: Session, args: list[bytes]) -> bytes:
 
 @_command("bgrewriteaof", 1, _ADMIN, "Asynchronously replaces the log by a snapshot.")
 def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
-    """Begin to put a snapshot in the place of the log."""
-    saving = _able(session, "log")
+    """Start a snapshot that replaces the log."""
+    saving = _ready_to_save(session, "log")
     running = saving.saving
     saving.save()
     return simple(
@@ -105,14 +105,14 @@ def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
 
 @_command("lastsave", 1, "loading stale fast", "Returns the Unix time of the last successful save.", belongs="admin dangerous")
 def lastsave(session: Session, args: list[bytes]) -> bytes:
-    """Answer when the last snapshot was made, in Unix seconds."""
+    """Reply with the time of the last snapshot in Unix seconds."""
     saving = session.server.saving
     return integer((session.server.started_ms if saving is None else saving.last_save_ms) // 1000)
 
 
 @_command("shutdown", -1, "admin noscript loading stale no_multi allow_busy", "Saves the stores to disk and stops the node.")
 def shutdown(session: Session, args: list[bytes]) -> bytes:
-    """Stop the node: ``SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE]``; there is no reply but an error."""
+    """Stop the node: ``SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE]``. Replies only on error."""
     options = [arg.upper() for arg in args[1:]]
     if not set(options) <= {b"NOSAVE", b"SAVE", b"NOW", b"FORCE"} or {b"NOSAVE", b"SAVE"} <= set(options):
         raise CommandError(SYNTAX_ERROR)

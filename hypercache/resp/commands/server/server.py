@@ -1,4 +1,4 @@
-"""The server family: INFO CONFIG COMMAND TIME."""
+"""Server commands: INFO, CONFIG, COMMAND and TIME."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _command = partial(command, group=_GROUP)
 
 @_command("info", -1, "loading stale", "Returns information and statistics about the server.", belongs="dangerous")
 def info(session: Session, args: list[bytes]) -> bytes:
-    """Answer figures of the node: all sections, or those named."""
+    """Reply with the default or the named INFO sections."""
     wanted = {arg.lower().decode(errors="replace") for arg in args[1:]} or {"default"}
     return verbatim(session.resp, info_text(session, wanted))
 
@@ -37,24 +37,24 @@ def time(session: Session, args: list[bytes]) -> bytes:
 
 @_command("config|get", -3, _ADMIN, "Returns the effective values of parameters.", since="2.0.0")
 def config_get(session: Session, args: list[bytes]) -> bytes:
-    """Answer the settings whose names match any of the patterns."""
+    """Reply with the settings whose names match any of the patterns."""
     parameters = session.server.parameters.all()
-    # A name that is asked for as such is answered in the same spelling.
-    asked = {arg.lower(): arg for arg in args[2:]}
+    # A name requested literally is echoed in the client's spelling.
+    requested = {arg.lower(): arg for arg in args[2:]}
     if len(args) == 3 and args[2].replace(b"-", b"").isalnum():
-        # No pattern: what most clients ask for.
+        # The common case: a single name without wildcards.
         name = args[2].lower().decode()
         found = [name] if name in parameters else []
     else:
-        patterns = [Glob(arg) for arg in asked]
+        patterns = [Glob(arg) for arg in requested]
         found = [name for name in parameters if any(pattern.matches(name.encode()) for pattern in patterns)]
-    chosen = [(bulk(asked.get(name.encode(), name.encode())), text(parameters[name].read())) for name in found]
+    chosen = [(bulk(requested.get(name.encode(), name.encode())), text(parameters[name].read())) for name in found]
     return mapping(session.resp, chosen)
 
 
 @_command("config|set", -4, _ADMIN, "Sets parameters in-flight.", since="2.0.0")
 def config_set(session: Session, args: list[bytes]) -> bytes:
-    """Change settings, all or none."""
+    """Change settings atomically."""
     if len(args) % 2:
         raise CommandError("ERR syntax error")
     words = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
@@ -77,7 +77,7 @@ def config_resetstat(session: Session, args: list[bytes]) -> bytes:
 
 @_command("config|rewrite", 2, _ADMIN, "Persists the configuration to file.", since="2.8.0")
 def config_rewrite(session: Session, args: list[bytes]) -> bytes:
-    """Refuse: the configuration file is the operator's, comments and all."""
+    """Refuse: the configuration file, including its comments, belongs to the operator."""
     raise CommandError("ERR The server does not rewrite its configuration file; put the setting into it")
 
 
@@ -110,5 +110,5 @@ config = container(
     subcommands=COMMAND_SUBCOMMANDS,
 )
 def command_command(session: Session, args: list[bytes]) -> bytes | None:
-    """Answer what COMMAND INFO answers, of every command."""
+    """Reply as COMMAND INFO does for all commands."""
     return command_info_command.function(session, args)

@@ -1,7 +1,7 @@
-"""The transactions family: MULTI EXEC DISCARD WATCH UNWATCH.
+"""Transaction commands: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-A transaction gathers at the door. Where its store is this node's alone, EXEC runs the commands one after the other; else those on
-data travel as one batch (`hypercache.resp.execution.batch`), and the others run here when it is answered.
+Commands are queued on the node that the client is connected to. If the store is local to this node, EXEC runs them in order.
+Otherwise the data commands are sent as one batch (`hypercache.resp.execution.batch`), and the rest run locally after its reply.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "transactions"
 _FLAGS: Final = "noscript loading stale fast allow_busy"
-_UNFIT: Final = "ERR '{name}' cannot be part of a transaction on this store"
+_NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
 AT_ONCE: Final = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
-"""The commands that are never queued."""
+"""Commands that run immediately inside MULTI."""
 
 
 class Transaction(msgspec.Struct, eq=False):
-    """The commands since MULTI."""
+    """The commands queued since MULTI."""
 
     queued: list[tuple[Command, list[bytes]]] = msgspec.field(default_factory=list)
     size: int = 0
-    broken: bool = False  # whether one was refused: then EXEC runs none
+    broken: bool = False  # a command was rejected, so EXEC aborts
 
     def queue(self, entry: Command, request: list[bytes]) -> bytes:
-        """Take a command; return the reply."""
+        """Queue a command and return the reply."""
         if self.broken:
             return QUEUED
         self.size += sum(map(len, request))
@@ -55,7 +55,7 @@ class Transaction(msgspec.Struct, eq=False):
         return QUEUED
 
     def has(self, flag: str) -> bool:
-        """Say whether one of the commands has a flag."""
+        """Return True if any queued command has the flag."""
         return any(flag in entry.flags for entry, _ in self.queued)
 
 
@@ -72,7 +72,7 @@ def multi(session: Session, args: list[bytes]) -> bytes:
 
 @_command("discard", 1, _FLAGS, "Discards a transaction.", since="2.0.0")
 def discard(session: Session, args: list[bytes]) -> bytes:
-    """Forget the transaction, and what is watched."""
+    """Discard the transaction and unwatch all keys."""
     if session.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
     session.transaction = None
@@ -96,7 +96,7 @@ def unwatch(session: Session, args: list[bytes]) -> bytes:
     access="RO",
 )
 def watch(session: Session, args: list[bytes]) -> bytes | None:
-    """Have EXEC run nothing if one of the keys changes until then."""
+    """Make EXEC abort if one of the keys changes before it."""
     if session.transaction is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     store = session.store
@@ -108,7 +108,7 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
             session.watched[store, key] = store.mark(key)
         return OK
 
-    def take(done: Callable[[bytes], None], reply: bytes) -> None:
+    def on_marks(done: Callable[[bytes], None], reply: bytes) -> None:
         if reply.startswith(b"-"):
             done(reply)
             return
@@ -116,13 +116,13 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
             session.watched[store, key] = text_of(mark)
         done(OK)
 
-    session.later = lambda done: submit(session, marks_request(keys), lambda reply: take(done, reply))
+    session.later = lambda done: submit(session, marks_request(keys), lambda reply: on_marks(done, reply))
     return None
 
 
 @_command("exec", 1, "noscript loading stale skip_slowlog", "Executes all commands in a transaction.", since="1.2.0")
 def exec_(session: Session, args: list[bytes]) -> bytes | None:
-    """Run what was queued, and answer the replies; nil where a watched key has changed."""
+    """Run the queued commands and return their replies, or nil if a watched key has changed."""
     transaction, session.transaction = session.transaction, None
     watched, session.watched = session.watched, {}
     if transaction is None:
@@ -145,14 +145,14 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
     _check(session, queued)
     if not watched and all(entry.touches_session for entry, _ in queued):
         return array([_run(session, entry, request) for entry, request in queued])
-    session.later = lambda done: _run_elsewhere(session, queued, {key: mark for (_, key), mark in watched.items()}, done)
+    session.later = lambda done: _run_as_batch(session, queued, {key: mark for (_, key), mark in watched.items()}, done)
     return None
 
 
 def _run_all(
     session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[tuple[StoreLike, bytes], bytes]
 ) -> bytes | None:
-    """Run a transaction here. Returns None if a script is suspended: the reply then comes by `Session.later`."""
+    """Run a transaction locally. Returns None if a script is suspended; the reply then comes through `Session.later`."""
     if any(store.mark(key) != mark for (store, key), mark in watched.items()):
         return null_array(session.resp)
 
@@ -168,29 +168,29 @@ def _run_all(
 def _run_durably(
     session: Session, write: Command, request: list[bytes], run: Callable[[], bytes | None], done: Callable[[bytes], None]
 ) -> None:
-    """Run a transaction here and treat it like one of its writes: refuse it on a full disk, and reply after the fsync."""
+    """Run a transaction locally as a durable write: refuse it if the disk is full, and reply after the fsync."""
     replies = run_here(session.store, [write], [request], lambda *_: finish_call(session, run()), lambda late: done(late[0]))
     if replies is not None:
         done(replies[0])
 
 
 def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
-    """Run one command of a transaction here."""
-    refusal = _refusal(session, entry, request)
+    """Run one command of a transaction locally."""
+    refusal = _acl_error(session, entry, request)
     if refusal:
         return error(refusal)
     if not entry.touches_session and not runs_at_once(session):
-        # SELECT has led to a store of another kind.
-        return error(_UNFIT.format(name=entry.name))
+        # A queued SELECT switched to a store that is not local.
+        return error(_NOT_ALLOWED.format(name=entry.name))
     reply = perform(session, entry, request)
     if reply is None:
         session.later = None
-        return error(_UNFIT.format(name=entry.name))
+        return error(_NOT_ALLOWED.format(name=entry.name))
     return reply
 
 
-def _refusal(session: Session, entry: Command, request: list[bytes]) -> str:
-    """Return why a queued command may not run any more: its user's rights have changed; empty where it may."""
+def _acl_error(session: Session, entry: Command, request: list[bytes]) -> str:
+    """Return the error for a queued command that the user's permissions no longer allow, or ""."""
     rights = session.account.rights
     denial = None if rights is None else rights.denial(entry, request)
     if denial is None:
@@ -200,24 +200,26 @@ def _refusal(session: Session, entry: Command, request: list[bytes]) -> str:
 
 
 def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
-    """Raise CommandError if a queued command spans several slots, chooses another store, or does not fit the store's log."""
+    """Raise CommandError if a queued command spans slots, selects another store, or cannot go into the store's log."""
     log = session.store.log
     for entry, request in queued:
         if entry.name == "select" or not (entry.touches_session or is_fit(session, entry)):
-            raise CommandError("EXECABORT Transaction discarded because of: " + _UNFIT.format(name=entry.name).removeprefix("ERR "))
+            raise CommandError(
+                "EXECABORT Transaction discarded because of: " + _NOT_ALLOWED.format(name=entry.name).removeprefix("ERR ")
+            )
         refusal = log.refuses(entry, request) if log is not None and not (entry.touches_session or entry.runs_script) else None
         if refusal is not None:
             raise CommandError(refusal)
 
 
-def _run_elsewhere(
+def _run_as_batch(
     session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[bytes, bytes], done: Callable[[bytes], None]
 ) -> None:
-    """Have the commands on data run as one, then the others here."""
-    refusals = ["" if entry.touches_session else _refusal(session, entry, request) for entry, request in queued]
+    """Run the data commands as one batch, then the remaining commands locally."""
+    refusals = ["" if entry.touches_session else _acl_error(session, entry, request) for entry, request in queued]
     data = [each for each, refusal in zip(queued, refusals, strict=True) if not (each[0].touches_session or refusal)]
 
-    def answered(reply: bytes) -> None:
+    def on_reply(reply: bytes) -> None:
         if not reply.startswith(b"*") or reply == null_array(2):
             done(reply)
             return
@@ -232,4 +234,4 @@ def _run_elsewhere(
 
     for entry, _ in data:
         entry.calls += 1
-    run_batch(session, watched, data, answered)
+    run_batch(session, watched, data, on_reply)

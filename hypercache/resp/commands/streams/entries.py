@@ -1,4 +1,4 @@
-"""The streams family: entries."""
+"""Stream commands that add, trim and read entries."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ stream_command = partial(command, group="stream", keys=(1, 1, 1), since="5.0.0")
 
 
 class Trim(msgspec.Struct):
-    """What is to be removed: ``MAXLEN|MINID [=|~] threshold [LIMIT count]``. ``most`` and ``lowest`` are those of `Stream.trim`."""
+    """Trim options: ``MAXLEN|MINID [=|~] threshold [LIMIT count]``. The first two fields are passed to `Stream.trim`."""
 
     most: int | None = None
     lowest: Id | None = None
-    inexact: bool = False  # whether a little too much may stay
-    limit: int = -1  # how many entries may go; -1 where nothing was said
+    inexact: bool = False  # approximate trimming (``~``)
+    limit: int = -1  # maximum number of entries to remove; -1 if not given
 
     @property
     def is_given(self) -> bool:
-        """Whether anything is to be removed."""
+        """Whether a trimming strategy was given."""
         return self.most is not None or self.lowest is not None
 
     def read(self, args: list[bytes], at: int) -> int:
-        """Read one option; return the place behind it, or its own where it is none of these."""
-        option, left = args[at].upper(), len(args) - at - 1
-        if option in (b"MAXLEN", b"MINID") and left:
+        """Parse one option and return the index after it, or the same index if it is not a trim option."""
+        option, remaining = args[at].upper(), len(args) - at - 1
+        if option in (b"MAXLEN", b"MINID") and remaining:
             if self.is_given:
                 raise CommandError(_BOTH)
-            if left >= 2 and args[at + 1] in (b"~", b"="):
+            if remaining >= 2 and args[at + 1] in (b"~", b"="):
                 at += 1
                 self.inexact = args[at] == b"~"
             threshold = args[at + 1]
@@ -55,7 +55,7 @@ class Trim(msgspec.Struct):
                 if self.most < 0:
                     raise CommandError("ERR The MAXLEN argument must be >= 0.")
             return at + 2
-        if option == b"LIMIT" and left:
+        if option == b"LIMIT" and remaining:
             self.limit = parse_int(args[at + 1])
             if self.limit < 0:
                 raise CommandError("ERR The LIMIT argument must be >= 0.")
@@ -63,14 +63,14 @@ class Trim(msgspec.Struct):
         return at
 
     def check(self) -> None:
-        """Refuse options that do not go together."""
+        """Reject incompatible options."""
         if self.limit > 0 and not self.is_given:
             raise CommandError("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
         if self.limit >= 0 and not self.inexact:
             raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
     def apply(self, session: Session, value: Stream) -> int:
-        """Remove entries; return how many went."""
+        """Trim the stream and return the number of entries removed."""
         if not self.is_given:
             return 0
         limit = self.limit
@@ -82,34 +82,34 @@ class Trim(msgspec.Struct):
 
 
 def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
-    """Parse the options of XADD. Return the trimming, whether a missing stream is created, and the index of the id."""
+    """Parse the options of XADD. Return the trim options, whether to create a missing stream, and the index of the ID."""
     trim, creates = Trim(), True
-    at = 2
-    while at < len(args) and args[at] != b"*":
-        behind = trim.read(args, at)
-        if behind == at:
-            if args[at].upper() != b"NOMKSTREAM":
+    i = 2
+    while i < len(args) and args[i] != b"*":
+        following = trim.read(args, i)
+        if following == i:
+            if args[i].upper() != b"NOMKSTREAM":
                 break
             creates = False
-            behind += 1
-        at = behind
-    return trim, creates, at
+            following += 1
+        i = following
+    return trim, creates, i
 
 
 @stream_command("xadd", -5, "write denyoom fast", "Appends a new message to a stream.", access="RW update")
 def xadd(session: Session, args: list[bytes]) -> bytes:
     """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
-    trim, creates, at = xadd_options(args)
-    if at == len(args):
+    trim, creates, i = xadd_options(args)
+    if i == len(args):
         trim.check()
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
-    milliseconds, _, number = args[at].partition(b"-")
+    milliseconds, _, number = args[i].partition(b"-")
     chosen: Id | None = None
-    if args[at] != b"*":
-        chosen = parse_id(milliseconds if number == b"*" else args[at])
+    if args[i] != b"*":
+        chosen = parse_id(milliseconds if number == b"*" else args[i])
     trim.check()
-    row = tuple(args[at + 1 :])
-    if not row or len(row) % 2:
+    fields = tuple(args[i + 1 :])
+    if not fields or len(fields) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     given = chosen is not None and number != b"*"
     if given and chosen == FIRST_ID:
@@ -124,32 +124,32 @@ def xadd(session: Session, args: list[bytes]) -> bytes:
     entry = chosen if given else _next_id(value, chosen or (session.store.now_ms, 0), choose=chosen is None)
     if entry is None or entry <= value.last_id:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
-    value.add(entry, row, session.server.packing)
+    value.add(entry, fields, session.server.packing)
     trimmed = trim.apply(session, value)
-    by = [b"xadd", args[1], *([b"maxlen", b"%d" % len(value)] if trimmed else []), id_text(entry), *row]
-    changed(session, args[1], value, "t", "xadd", by)
+    delta = [b"xadd", args[1], *([b"maxlen", b"%d" % len(value)] if trimmed else []), id_text(entry), *fields]
+    changed(session, args[1], value, "t", "xadd", delta)
     return bulk(id_text(entry))
 
 
 def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
-    """Return the id of a new entry at a moment, or, where that may be chosen, behind all others."""
+    """Return the ID for a new entry at a given time. With ``choose``, advance past the last ID if necessary."""
     last = value.last_id
     if wanted[0] > last[0] or (wanted[0] < last[0] and not choose):
         return wanted
-    behind = id_behind(last)
-    return behind if choose or (behind is not None and behind[0] == wanted[0]) else None
+    following = id_behind(last)
+    return following if choose or (following is not None and following[0] == wanted[0]) else None
 
 
 @stream_command("xtrim", -4, "write", "Deletes messages from the beginning of a stream.", access="RW delete")
 def xtrim(session: Session, args: list[bytes]) -> bytes:
-    """Remove the first entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
+    """Remove the oldest entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
     trim = Trim()
-    at = 2
-    while at < len(args):
-        behind = trim.read(args, at)
-        if behind == at:
+    i = 2
+    while i < len(args):
+        following = trim.read(args, i)
+        if following == i:
             raise CommandError(SYNTAX_ERROR)
-        at = behind
+        i = following
     if trim.limit <= 0 and not trim.is_given:
         raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
@@ -162,7 +162,7 @@ def xtrim(session: Session, args: list[bytes]) -> bytes:
 
 @stream_command("xdel", -3, "write fast", "Returns the number of messages after removing them from a stream.", access="RW delete")
 def xdel(session: Session, args: list[bytes]) -> bytes:
-    """Delete entries; answer how many there were."""
+    """Delete entries and reply with the number deleted."""
     value = own(session, args[1], Stream)
     if value is None:
         return ZERO
@@ -181,10 +181,10 @@ def xlen(session: Session, args: list[bytes]) -> bytes:
 def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, reverse: bool) -> bytes:
     begin, end = parse_range(first, last)
     count = -1
-    for at in range(4, len(args), 2):
-        if args[at].upper() != b"COUNT" or at + 1 == len(args):
+    for i in range(4, len(args), 2):
+        if args[i].upper() != b"COUNT" or i + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
-        count = max(0, parse_int(args[at + 1]))
+        count = max(0, parse_int(args[i + 1]))
     value = look_up(session, args[1], Stream)
     if value is None:
         return EMPTY_ARRAY
@@ -193,7 +193,7 @@ def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, re
 
 @stream_command("xrange", -4, "readonly", "Returns the messages from a stream within a range of IDs.")
 def xrange(session: Session, args: list[bytes]) -> bytes:
-    """Answer the entries from one id to another: ``XRANGE key first last [COUNT count]``."""
+    """Reply with the entries in an ID range: ``XRANGE key first last [COUNT count]``."""
     return _range(session, args, args[2], args[3], reverse=False)
 
 
@@ -204,20 +204,20 @@ def xrevrange(session: Session, args: list[bytes]) -> bytes:
 
 @stream_command("xsetid", -3, "write denyoom fast", "An internal command for replicating stream values.", access="RW update")
 def xsetid(session: Session, args: list[bytes]) -> bytes:
-    """Set what a stream remembers: ``XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]``."""
+    """Set a stream's metadata: ``XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]``."""
     last_id = parse_id(args[2])
     added: int | None = None
     deleted_id = FIRST_ID
-    for at in range(3, len(args), 2):
-        option = args[at].upper()
-        if option not in (b"ENTRIESADDED", b"MAXDELETEDID") or at + 1 == len(args):
+    for i in range(3, len(args), 2):
+        option = args[i].upper()
+        if option not in (b"ENTRIESADDED", b"MAXDELETEDID") or i + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
         if option == b"ENTRIESADDED":
-            added = parse_int(args[at + 1])
+            added = parse_int(args[i + 1])
             if added < 0:
                 raise CommandError("ERR entries_added must be positive")
         else:
-            deleted_id = parse_id(args[at + 1])
+            deleted_id = parse_id(args[i + 1])
             if last_id < deleted_id:
                 raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     value = own(session, args[1], Stream)
