@@ -1,4 +1,4 @@
-"""The streams family: groups of consumers."""
+"""Stream consumer group commands."""
 
 from __future__ import annotations
 
@@ -44,21 +44,21 @@ def _subcommand_error(name: str, container: str) -> CommandError:
 
 
 def _options(args: list[bytes], *, creates: bool) -> tuple[bool, int]:
-    """Return whether MKSTREAM is among the options behind the id, and what ENTRIESREAD says."""
-    makes, read, at = False, UNKNOWN, 5
-    while at < len(args):
-        option = args[at].upper()
+    """Parse the options after the ID. Return whether MKSTREAM is given, and the value of ENTRIESREAD."""
+    mkstream, read, i = False, UNKNOWN, 5
+    while i < len(args):
+        option = args[i].upper()
         if option == b"MKSTREAM" and creates:
-            makes = True
-        elif option == b"ENTRIESREAD" and at + 1 < len(args):
-            at += 1
-            read = parse_int(args[at])
+            mkstream = True
+        elif option == b"ENTRIESREAD" and i + 1 < len(args):
+            i += 1
+            read = parse_int(args[i])
             if read < UNKNOWN:
                 raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise _subcommand_error(_text(args[1]), "XGROUP")
-        at += 1
-    return makes, read
+        i += 1
+    return mkstream, read
 
 
 def _stream_of(session: Session, key: bytes) -> Stream:
@@ -81,9 +81,9 @@ def _group_of(session: Session, key: bytes, name: bytes) -> tuple[Stream, Group]
 
 @_group("create", -5, "Creates a consumer group.")
 def xgroup_create(session: Session, args: list[bytes]) -> bytes:
-    """Make a group: ``XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]``."""
-    makes, read = _options(args, creates=True)
-    value = own(session, args[2], Stream) if makes else _stream_of(session, args[2])
+    """Create a group: ``XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]``."""
+    mkstream, read = _options(args, creates=True)
+    value = own(session, args[2], Stream) if mkstream else _stream_of(session, args[2])
     last_id = (FIRST_ID if value is None else value.last_id) if args[4] == b"$" else parse_id(args[4])
     if value is None:
         value = Stream()
@@ -96,7 +96,7 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
 
 @_group("setid", -5, "Sets the last-delivered ID of a consumer group.")
 def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
-    """Have a group go on behind an id: ``XGROUP SETID key group id|$ [ENTRIESREAD count]``."""
+    """Set a group's last delivered ID: ``XGROUP SETID key group id|$ [ENTRIESREAD count]``."""
     _, read = _options(args, creates=False)
     value, group = _group_of(session, args[2], args[3])
     group.last_id = value.last_id if args[4] == b"$" else parse_bound(args[4])[0]
@@ -116,7 +116,7 @@ def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
 
 @_group("createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0")
 def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
-    """Make a consumer; answer whether it is new."""
+    """Create a consumer. Replies with 1 if it is new."""
     value, group = _group_of(session, args[2], args[3])
     if args[4] in group.consumers:
         return ZERO
@@ -127,7 +127,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
 
 @_group("delconsumer", 5, "Deletes a consumer from a consumer group.")
 def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
-    """Remove a consumer; answer how many entries were pending there."""
+    """Delete a consumer and reply with the number of its pending entries."""
     value, group = _group_of(session, args[2], args[3])
     pending = group.drop(args[4])
     if pending is not None:
@@ -160,41 +160,41 @@ xgroup = container(
 )
 
 
-# What is pending
+# Pending entries
 
 
 @stream_command(
     "xack", -4, "write fast", "Returns the number of messages that were acknowledged by the consumer group.", access="RW update"
 )
 def xack(session: Session, args: list[bytes]) -> bytes:
-    """Acknowledge entries; answer how many were pending."""
+    """Acknowledge entries and reply with the number that were pending."""
     value = own(session, args[1], Stream)
     group = None if value is None else value.groups.get(args[2])
     if group is None:
         return ZERO
-    settled = sum([group.settle(entry) for entry in [parse_id(each) for each in args[3:]]])
-    if settled:
+    acked = sum([group.settle(entry) for entry in [parse_id(each) for each in args[3:]]])
+    if acked:
         changed(session, args[1], value, "", "", args)
-    return integer(settled)
+    return integer(acked)
 
 
 @stream_command(
     "xpending", -3, "readonly", "Returns the information and entries from a stream consumer group's pending entries list."
 )
 def xpending(session: Session, args: list[bytes]) -> bytes:
-    """Answer what is pending: ``XPENDING key group [[IDLE milliseconds] first last count [consumer]]``."""
+    """List pending entries: ``XPENDING key group [[IDLE milliseconds] first last count [consumer]]``."""
     if len(args) != 3 and not 6 <= len(args) <= 9:
         raise CommandError(SYNTAX_ERROR)
-    at, idle_ms, count = 3, 0, 0
+    i, idle_ms, count = 3, 0, 0
     first = last = FIRST_ID
     if len(args) > 3:
         if args[3].upper() == b"IDLE":
             idle_ms = parse_int(args[4])
-            at = 5
+            i = 5
             if len(args) < 8:
                 raise CommandError(SYNTAX_ERROR)
-        count = max(0, parse_int(args[at + 2]))
-        first, last = parse_range(args[at], args[at + 1])
+        count = max(0, parse_int(args[i + 2]))
+        first, last = parse_range(args[i], args[i + 1])
     value = look_up(session, args[1], Stream)
     group = None if value is None else value.groups.get(args[2])
     if group is None:
@@ -202,8 +202,8 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
     if len(args) == 3:
         return _pending_summary(session, group)
     pending = group.pending
-    if len(args) > at + 3:
-        consumer = group.consumers.get(args[at + 3])
+    if len(args) > i + 3:
+        consumer = group.consumers.get(args[i + 3])
         if consumer is None:
             return EMPTY_ARRAY
         pending = consumer.pending
@@ -250,21 +250,21 @@ class _Claim:
 
     def read(self, args: list[bytes], at: int) -> None:
         while at < len(args):
-            option, left = args[at].upper(), len(args) - at - 1
+            option, remaining = args[at].upper(), len(args) - at - 1
             if option == b"FORCE":
                 self.force = True
             elif option == b"JUSTID":
                 self.just_ids = True
-            elif option in (b"IDLE", b"TIME", b"RETRYCOUNT") and left:
+            elif option in (b"IDLE", b"TIME", b"RETRYCOUNT") and remaining:
                 at += 1
                 number = parse_int(args[at], f"Invalid {option.decode()} option argument for XCLAIM")
                 if option == b"RETRYCOUNT":
                     self.count = number
                 else:
                     time_ms = self.now_ms - number if option == b"IDLE" else number
-                    # Clients may count from another clock: what cannot be is now.
+                    # The client's clock may differ from ours, so an impossible time means now.
                     self.time_ms = time_ms if 0 <= time_ms <= self.now_ms else self.now_ms
-            elif option == b"LASTID" and left:
+            elif option == b"LASTID" and remaining:
                 at += 1
                 self.last_id = parse_id(args[at])
             else:
@@ -274,7 +274,7 @@ class _Claim:
 
 @stream_command("xclaim", -6, "write fast", "Changes, or acquires, ownership of a message in a consumer group.", access="RW update")
 def xclaim(session: Session, args: list[bytes]) -> bytes:
-    """Take over pending entries: ``XCLAIM key group consumer idle-milliseconds id … [option …]``."""
+    """Claim pending entries: ``XCLAIM key group consumer idle-milliseconds id … [option …]``."""
     value, group = _claimable(session, args)
     idle_ms = max(0, parse_int(args[4], "Invalid min-idle-time argument for XCLAIM"))
     entries: list[Id] = []
@@ -292,8 +292,8 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     group.last_id = max(group.last_id, claim.last_id)
     found: list[bytes] = []
     for entry in entries:
-        row, pending = value.get(entry), group.pending.get(entry)
-        if row is None:
+        fields, pending = value.get(entry), group.pending.get(entry)
+        if fields is None:
             touched = group.settle(entry) or touched
             continue
         if pending is None:
@@ -305,7 +305,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
         group.consumer(args[3], claim.now_ms)
         count = claim.count if claim.count >= 0 else pending.count + (not claim.just_ids)
         group.deliver(entry, args[3], Pending(args[3], claim.time_ms, count))
-        found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, row)))
+        found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, fields)))
         touched = True
     if touched:
         changed(session, args[1], value, "t", event, at_moment(session, args))
@@ -321,40 +321,40 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     access="RW delete",
 )
 def xautoclaim(session: Session, args: list[bytes]) -> bytes:
-    """Take over what is pending for long: ``XAUTOCLAIM key group consumer idle-milliseconds first [COUNT count] [JUSTID]``."""
+    """Claim idle pending entries: ``XAUTOCLAIM key group consumer idle-milliseconds first [COUNT count] [JUSTID]``."""
     idle_ms = max(0, parse_int(args[4], "Invalid min-idle-time argument for XAUTOCLAIM"))
     first = parse_first(args[5])
-    count, just_ids, at = 100, False, 6
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"COUNT" and at + 1 < len(args):
-            at += 1
-            count = parse_int(args[at], "COUNT must be > 0")
+    count, just_ids, i = 100, False, 6
+    while i < len(args):
+        option = args[i].upper()
+        if option == b"COUNT" and i + 1 < len(args):
+            i += 1
+            count = parse_int(args[i], "COUNT must be > 0")
             if not 0 < count < _CLAIMED_MAX_COUNT:
                 raise CommandError("ERR COUNT must be > 0")
         elif option == b"JUSTID":
             just_ids = True
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     value, group = _claimable(session, args)
     event = "" if args[3] in group.consumers else NEW_CONSUMER
     now_ms = session.store.now_ms
     found: list[bytes] = []
     deleted: list[bytes] = []
-    behind = FIRST_ID
+    cursor = FIRST_ID
     for tried, entry in enumerate(group.pending.within(first)):
         if tried == count * _TRIES_FACTOR or len(found) + len(deleted) == count:
-            behind = entry
+            cursor = entry
             break
-        row, pending = value.get(entry), group.pending[entry]
-        if row is None:
+        fields, pending = value.get(entry), group.pending[entry]
+        if fields is None:
             group.settle(entry)
             deleted.append(bulk(id_text(entry)))
         elif not idle_ms or now_ms - pending.time_ms >= idle_ms:
             group.consumer(args[3], now_ms)
             group.deliver(entry, args[3], Pending(args[3], now_ms, pending.count + (not just_ids)))
-            found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, row)))
+            found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, fields)))
     if found or deleted:
         changed(session, args[1], value, "t", event, at_moment(session, args))
-    return array([bulk(id_text(behind)), array(found), array(deleted)])
+    return array([bulk(id_text(cursor)), array(found), array(deleted)])

@@ -1,4 +1,4 @@
-"""The ids of stream entries as commands have them, and entries as they are answered."""
+"""Parsing of stream IDs, and encoding of stream entries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _UINT64_MAX: Final = (1 << 64) - 1
 _DIGITS_MAX: Final = 127
 
 NEW_CONSUMER: Final = "xgroup-createconsumer"
-"""What events call a consumer that is new to its group, whichever command named it."""
+"""The keyspace event for a new consumer, whichever command created it."""
 
 
 def _number(text: bytes) -> int:
@@ -23,28 +23,28 @@ def _number(text: bytes) -> int:
     return int(text)
 
 
-def parse_id(argument: bytes, otherwise: int = 0) -> Id:
-    """Return an id, ``milliseconds[-number]``; ``otherwise`` is the default number. Raises CommandError if it is invalid."""
+def parse_id(argument: bytes, default_sequence: int = 0) -> Id:
+    """Parse ``milliseconds[-sequence]``, with a default for the sequence. Raises CommandError if it is invalid."""
     milliseconds, dash, number = argument.partition(b"-")
-    return _number(milliseconds), _number(number) if dash else otherwise
+    return _number(milliseconds), _number(number) if dash else default_sequence
 
 
-def parse_bound(argument: bytes, otherwise: int = 0) -> tuple[Id, bool]:
-    """Return one end of a range, ``-`` and ``+`` being the first and the last; and whether ``(`` leaves it out."""
+def parse_bound(argument: bytes, default_sequence: int = 0) -> tuple[Id, bool]:
+    """Parse one end of a range (``-`` and ``+`` are the minimum and maximum). Also return whether ``(`` excludes it."""
     if argument in (b"-", b"+"):
         return (ZERO if argument == b"-" else LAST), False
     if len(argument) > 1 and argument[:1] == b"(":
-        return parse_id(argument[1:], otherwise), True
-    return parse_id(argument, otherwise), False
+        return parse_id(argument[1:], default_sequence), True
+    return parse_id(argument, default_sequence), False
 
 
 def parse_range(first: bytes, last: bytes) -> tuple[Id, Id]:
-    """Return the first and last id of a range. Raises CommandError if an id is invalid, or nothing can lie in the range."""
+    """Parse an inclusive ID range. Raises CommandError for an invalid ID, or an exclusive end without a neighbouring ID."""
     return parse_first(first), _parse_last(last)
 
 
 def parse_first(argument: bytes) -> Id:
-    """Return the first id of a range."""
+    """Parse the start of a range into an inclusive ID."""
     entry, excluded = parse_bound(argument)
     found = id_behind(entry) if excluded else entry
     if found is None:
@@ -61,15 +61,15 @@ def _parse_last(argument: bytes) -> Id:
 
 
 def id_text(entry: Id) -> bytes:
-    """Return an id as it is written."""
+    """Format an ID."""
     return b"%d-%d" % entry
 
 
 def entry_reply(entry: Entry) -> bytes:
-    """Return an entry: its id, and its fields and values."""
+    """Encode an entry: its ID, then its fields and values."""
     return array([bulk(id_text(entry[0])), bulks(entry[1])])
 
 
 def entries_reply(entries: Sequence[Entry]) -> bytes:
-    """Return several entries."""
+    """Encode an array of entries."""
     return array([entry_reply(entry) for entry in entries])

@@ -1,4 +1,4 @@
-"""The streams family: XINFO."""
+"""XINFO commands."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def _full_group(resp: int, value: Stream, name: bytes, group: Group, count: int 
 
 @_info("stream", -3, "Returns information about a stream.")
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
-    """Answer what there is to know: ``XINFO STREAM key [FULL [COUNT count]]``."""
+    """Describe a stream: ``XINFO STREAM key [FULL [COUNT count]]``."""
     value, resp = _stream(session, args[2]), session.resp
     options = [each.upper() for each in args[3:]]
     if options and (options[0] != b"FULL" or len(options) not in (1, 3) or (len(options) == 3 and options[1] != b"COUNT")):
@@ -119,9 +119,9 @@ def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{shown}'. Try XINFO HELP.")
     count = parse_int(args[5]) if len(options) == 3 else 10
     count = 10 if count < 0 else count
-    facts: dict[str, int | str | bytes] = {
+    fields: dict[str, int | str | bytes] = {
         "length": len(value),
-        # Redis' tree has a leaf for each node, and one root above several.
+        # Emulate Redis' radix tree: one leaf per node, plus a root.
         "radix-tree-keys": len(value.nodes),
         "radix-tree-nodes": len(value.nodes) + 1,
         "last-generated-id": bulk(id_text(value.last_id)),
@@ -130,14 +130,14 @@ def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
         "recorded-first-entry-id": bulk(id_text(value.first_id)),
     }
     if options:
-        facts["entries"] = entries_reply(value.range(count=count))
-        facts["groups"] = array([_full_group(resp, value, name, group, count or None) for name, group in by_name(value.groups)])
-        return described(resp, facts)
+        fields["entries"] = entries_reply(value.range(count=count))
+        fields["groups"] = array([_full_group(resp, value, name, group, count or None) for name, group in by_name(value.groups)])
+        return described(resp, fields)
     first, last = value.range(count=1), value.range(count=1, reverse=True)
-    facts["groups"] = len(value.groups)
-    facts["first-entry"] = entry_reply(first[0]) if first else nil(resp)
-    facts["last-entry"] = entry_reply(last[0]) if last else nil(resp)
-    return described(resp, facts)
+    fields["groups"] = len(value.groups)
+    fields["first-entry"] = entry_reply(first[0]) if first else nil(resp)
+    fields["last-entry"] = entry_reply(last[0]) if last else nil(resp)
+    return described(resp, fields)
 
 
 xinfo = container(

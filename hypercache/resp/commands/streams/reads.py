@@ -1,4 +1,4 @@
-"""The streams family: XREAD and XREADGROUP, which may wait for entries."""
+"""XREAD and XREADGROUP."""
 
 from __future__ import annotations
 
@@ -30,49 +30,49 @@ _LAST_IDS: Final = "hypercache.lastids"
 _BLOCK: Final = b"BLOCK"
 
 
-class _Reading(msgspec.Struct):
-    """What is asked for."""
+class _ReadOptions(msgspec.Struct):
+    """Parsed options of XREAD or XREADGROUP."""
 
-    count: int = 0  # how many entries of each stream at most; 0 for all
-    # `group`, `consumer`: who reads; None for nobody in particular.
+    count: int = 0  # maximum entries per stream; 0 for all
+    # `group` is None for XREAD.
     group: bytes | None = None
     consumer: bytes = b""
-    silent: bool = False  # whether nothing becomes pending
-    seconds: float | None = None  # for how long it waits; None where it does not
-    first: int = 0  # where the keys begin; behind them stand as many ids
+    silent: bool = False  # NOACK: entries do not become pending
+    seconds: float | None = None  # BLOCK timeout; None if not blocking
+    first: int = 0  # index of the first key; the keys are followed by as many IDs
 
 
-def _parse(args: Sequence[bytes]) -> _Reading:
-    """Read ``XREAD[GROUP GROUP group consumer] [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key … id …``."""
-    reading, grouped = _Reading(), args[0].upper() == b"XREADGROUP"
-    at = 1
-    while at < len(args) and not reading.first:
-        option, left = args[at].upper(), len(args) - at - 1
-        if option == _BLOCK and left:
-            at += 1
-            milliseconds = parse_int(args[at], "timeout is not an integer or out of range")
+def _parse(args: Sequence[bytes]) -> _ReadOptions:
+    """Parse ``XREAD[GROUP GROUP group consumer] [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key … id …``."""
+    reading, grouped = _ReadOptions(), args[0].upper() == b"XREADGROUP"
+    i = 1
+    while i < len(args) and not reading.first:
+        option, remaining = args[i].upper(), len(args) - i - 1
+        if option == _BLOCK and remaining:
+            i += 1
+            milliseconds = parse_int(args[i], "timeout is not an integer or out of range")
             if milliseconds < 0:
                 raise CommandError("ERR timeout is negative")
             reading.seconds = milliseconds / 1000
-        elif option == b"COUNT" and left:
-            at += 1
-            reading.count = max(0, parse_int(args[at]))
-        elif option == b"STREAMS" and left:
-            reading.first = at + 1
-            if left % 2:
+        elif option == b"COUNT" and remaining:
+            i += 1
+            reading.count = max(0, parse_int(args[i]))
+        elif option == b"STREAMS" and remaining:
+            reading.first = i + 1
+            if remaining % 2:
                 raise CommandError("ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
-        elif option == b"GROUP" and left >= 2:
+        elif option == b"GROUP" and remaining >= 2:
             if not grouped:
                 raise CommandError("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
-            reading.group, reading.consumer = args[at + 1], args[at + 2]
-            at += 2
+            reading.group, reading.consumer = args[i + 1], args[i + 2]
+            i += 2
         elif option == b"NOACK":
             if not grouped:
                 raise CommandError("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
             reading.silent = True
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     if not reading.first:
         raise CommandError(SYNTAX_ERROR)
     if grouped and reading.group is None:
@@ -95,8 +95,8 @@ def _seconds_of(request: Sequence[bytes]) -> float | None:
         return None
 
 
-def _pairs(args: Sequence[bytes], reading: _Reading) -> list[tuple[bytes, bytes]]:
-    """Return each key with what is said of where to begin."""
+def _pairs(args: Sequence[bytes], reading: _ReadOptions) -> list[tuple[bytes, bytes]]:
+    """Return each key with its ID argument."""
     count = (len(args) - reading.first) // 2
     return list(zip(args[reading.first : reading.first + count], args[reading.first + count :], strict=True))
 
@@ -111,8 +111,8 @@ def _answer(session: Session, found: list[tuple[bytes, bytes]]) -> bytes:
 # XREAD
 
 
-def _settled(request: list[bytes]) -> tuple[list[bytes], Callable[[bytes], list[bytes]]] | None:
-    """Have ``$`` mean the last id of now, however long the client waits."""
+def _resolve_last_ids(request: list[bytes]) -> tuple[list[bytes], Callable[[bytes], list[bytes]]] | None:
+    """Resolve ``$`` to the current last ID, so that it stays fixed while the client is blocked."""
     reading = _parse(request)
     if reading.seconds is None or b"$" not in request[reading.first :]:
         return None
@@ -131,7 +131,7 @@ _command = partial(command, group="stream", since="5.0.0")
 
 @_command(_LAST_IDS, -2, "readonly", "Returns the last ids of streams.", keys=(1, -1, 1), since="1.0.0", between_nodes=True)
 def last_ids(session: Session, args: list[bytes]) -> bytes:
-    """Answer the last id of each stream, 0-0 of one that is not there."""
+    """Reply with the last ID of each stream, or 0-0 for a missing one."""
     values = [look_up(session, key, Stream) for key in args[1:]]
     return bulks([id_text(FIRST_ID if value is None else value.last_id) for value in values])
 
@@ -142,10 +142,10 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     "readonly blocking",
     "Returns messages from multiple streams with IDs greater than the ones requested, or waits for some.",
     find_keys=_keys_of,
-    blocks=Blocks("stream", _seconds_of, shared=True, settle=_settled),
+    blocks=Blocks("stream", _seconds_of, shared=True, settle=_resolve_last_ids),
 )
 def xread(session: Session, args: list[bytes]) -> bytes:
-    """Answer the entries behind ids; the client's door waits."""
+    """Reply with the entries after the given IDs. The engine does the blocking."""
     reading = _parse(args)
     wanted: list[tuple[bytes, Stream | None, Id | None]] = []
     for key, given in _pairs(args, reading):
@@ -177,7 +177,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
     blocks=Blocks("stream", _seconds_of, shared=True, gone="UNBLOCKED the stream key no longer exists"),
 )
 def xreadgroup(session: Session, args: list[bytes]) -> bytes:
-    """Answer entries that no consumer of the group has had, or again what one has not acknowledged; the client's door waits."""
+    """Deliver new entries to a consumer, or replay its pending entries. The engine does the blocking."""
     reading = _parse(args)
     assert reading.group is not None, "that is checked"
     wanted = []
@@ -197,7 +197,9 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
         # Only a read of the history can return an entry twice, and not more than the whole stream.
         streams = {key: value for key, value, _, _ in wanted}
         histories = [key for key, _, _, after in wanted if after is not None]
-        check_repeats(session, histories, lambda key: sum(cost_of(row) for _, row in streams[key].range(FIRST_ID)), writes=True)
+        check_repeats(
+            session, histories, lambda key: sum(cost_of(fields) for _, fields in streams[key].range(FIRST_ID)), writes=True
+        )
     found = []
     for key, value, group, after in wanted:
         if after is None and not (len(value) and value.top_id > group.last_id):
@@ -210,14 +212,14 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
             entries = _history(session, value, group, reading, after)
         found.append((key, entries))
         options = [b"noack"] if reading.silent else []
-        who = [b"xreadgroup", b"group", reading.group, reading.consumer, b"count", b"%d" % reading.count, *options]
-        by = at_moment(session, [*who, b"streams", key, b">" if after is None else id_text(after)])
-        changed(session, key, value, "t", event, by)
+        prefix = [b"xreadgroup", b"group", reading.group, reading.consumer, b"count", b"%d" % reading.count, *options]
+        delta = at_moment(session, [*prefix, b"streams", key, b">" if after is None else id_text(after)])
+        changed(session, key, value, "t", event, delta)
     return _answer(session, found)
 
 
-def _deliver(value: Stream, group: Group, reading: _Reading, now_ms: int) -> bytes:
-    """Return the next entries, which become pending."""
+def _deliver(value: Stream, group: Group, reading: _ReadOptions, now_ms: int) -> bytes:
+    """Return the next entries and mark them as pending."""
     begin = id_behind(group.last_id)
     entries = value.range(begin, count=reading.count) if begin is not None else []
     for entry, _ in entries:
@@ -231,18 +233,18 @@ def _deliver(value: Stream, group: Group, reading: _Reading, now_ms: int) -> byt
     return entries_reply(entries)
 
 
-def _history(session: Session, value: Stream, group: Group, reading: _Reading, after: Id) -> bytes:
-    """Return what a consumer has had and not acknowledged."""
+def _history(session: Session, value: Stream, group: Group, reading: _ReadOptions, after: Id) -> bytes:
+    """Return a consumer's unacknowledged entries."""
     begin = id_behind(after)
     pending = group.consumers[reading.consumer].pending
     found = []
     for entry in islice(pending.within(begin), reading.count or None) if begin is not None else ():
-        row = value.get(entry)
-        if row is None:
-            # It was deleted meanwhile.
+        fields = value.get(entry)
+        if fields is None:
+            # The entry was deleted after its delivery.
             found.append(array([bulk(id_text(entry)), null_array(session.resp)]))
         else:
             pending[entry].time_ms = session.store.now_ms
             pending[entry].count += 1
-            found.append(entry_reply((entry, row)))
+            found.append(entry_reply((entry, fields)))
     return array(found)

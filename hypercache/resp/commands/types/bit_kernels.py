@@ -1,4 +1,4 @@
-"""Work on strings that may be very long: what the compiled core does, other threads meanwhile, or else Python a piece at a time."""
+"""Bit operations on large strings. The compiled versions release the GIL; the Python fallbacks work in chunks."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from hypercache.core import COMPILED
 __all__ = ["OPERATIONS", "combined", "count_ones", "first_other"]
 
 _CHUNK_BYTES: Final = 1 << 16
-"""Long values are worked through in pieces that stay in the processor's cache, and that need little memory beside them."""
+"""Chunks of this size stay in the CPU cache and need little extra memory."""
 
-_DULL: Final = {0xFF: b"\xff" * _CHUNK_BYTES, 0: bytes(_CHUNK_BYTES)}
+_FILLED: Final = {0xFF: b"\xff" * _CHUNK_BYTES, 0: bytes(_CHUNK_BYTES)}
 
 OPERATIONS: Final[dict[bytes, Callable[[int, int], int] | None]] = {
     b"AND": int.__and__,
@@ -23,33 +23,33 @@ OPERATIONS: Final[dict[bytes, Callable[[int, int], int] | None]] = {
 }
 
 
-def _count_ones(text: bytes, first: int, end: int) -> int:
-    """Return how many bits are set from a byte to before another one."""
-    view = memoryview(text)[first:end]
-    return sum([int.from_bytes(view[at : at + _CHUNK_BYTES], "big").bit_count() for at in range(0, len(view), _CHUNK_BYTES)])
+def _count_ones(data: bytes, first: int, end: int) -> int:
+    """Count the set bits in the byte range ``[first, end)``."""
+    view = memoryview(data)[first:end]
+    return sum([int.from_bytes(view[pos : pos + _CHUNK_BYTES], "big").bit_count() for pos in range(0, len(view), _CHUNK_BYTES)])
 
 
-def _first_other(text: bytes, first: int, end: int, dull: int) -> int:
-    """Return the place of the first byte that is another one, from a place on; ``end`` where there is none before that."""
-    at = first
-    while at + _CHUNK_BYTES <= end and text.startswith(_DULL[dull], at):
-        at += _CHUNK_BYTES
-    last = min(at + _CHUNK_BYTES, end)
-    return last - len(text[at:last].lstrip(_DULL[dull][:1]))
+def _first_other(data: bytes, first: int, end: int, fill: int) -> int:
+    """Return the index of the first byte in ``[first, end)`` that differs from the fill byte, or ``end``."""
+    pos = first
+    while pos + _CHUNK_BYTES <= end and data.startswith(_FILLED[fill], pos):
+        pos += _CHUNK_BYTES
+    last = min(pos + _CHUNK_BYTES, end)
+    return last - len(data[pos:last].lstrip(_FILLED[fill][:1]))
 
 
-def _combined(operation: bytes, texts: list[bytes]) -> bytes:
-    """Return what AND, OR, XOR or NOT makes of strings; a shorter one is followed by zeros."""
+def _combined(operation: bytes, values: list[bytes]) -> bytes:
+    """Apply AND, OR, XOR or NOT to strings. Shorter ones are padded with zeros."""
     combine = OPERATIONS[operation]
-    length = max(map(len, texts))
-    views = [memoryview(text) for text in texts]
-    pieces = []
-    for at in range(0, length, _CHUNK_BYTES):
-        size = min(_CHUNK_BYTES, length - at)
-        numbers = [int.from_bytes(piece, "big") << 8 * (size - len(piece)) for piece in [view[at : at + size] for view in views]]
+    length = max(map(len, values))
+    views = [memoryview(data) for data in values]
+    chunks = []
+    for pos in range(0, length, _CHUNK_BYTES):
+        size = min(_CHUNK_BYTES, length - pos)
+        numbers = [int.from_bytes(chunk, "big") << 8 * (size - len(chunk)) for chunk in [view[pos : pos + size] for view in views]]
         number = numbers[0] ^ (1 << size * 8) - 1 if combine is None else reduce(combine, numbers)
-        pieces.append(number.to_bytes(size, "big"))
-    return b"".join(pieces)
+        chunks.append(number.to_bytes(size, "big"))
+    return b"".join(chunks)
 
 
 if COMPILED:

@@ -1,4 +1,4 @@
-"""BITFIELD: integers of any width at any place of a value."""
+"""BITFIELD: integers of any width at any bit offset of a string."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _GROUP: Final = "bitmap"
 
 
 class Field(msgspec.Struct, frozen=True):
-    """An integer's place: its first bit, its width, and whether it has a sign."""
+    """An integer field: bit offset, width and signedness."""
 
     offset: int
     width: int
@@ -36,29 +36,29 @@ class Field(msgspec.Struct, frozen=True):
 
     @property
     def bounds(self) -> tuple[int, int]:
-        """The lowest and the highest value."""
+        """The minimum and maximum value."""
         if self.signed:
             return -(1 << self.width - 1), (1 << self.width - 1) - 1
         return 0, (1 << self.width) - 1
 
     @property
     def end_byte(self) -> int:
-        """How long a value must be to hold it."""
+        """The string length required to contain the field."""
         return (self.offset + self.width + 7) >> 3
 
     def moved(self, bits: int) -> Field:
-        """Return the same field so many bits further on."""
+        """Return the field shifted by a number of bits."""
         return Field(self.offset + bits, self.width, self.signed)
 
     def read(self, value: bytes | bytearray) -> int:
-        """Return the integer; behind the value's end there are zeros."""
+        """Read the integer. Bits past the end of the string are 0."""
         first = self.offset >> 3
         chunk = bytes(value[first : self.end_byte]).ljust(self.end_byte - first, b"\0")
         number = int.from_bytes(chunk, "big") >> (-(self.offset + self.width) & 7) & (1 << self.width) - 1
         return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
 
     def write(self, value: bytearray, number: int) -> None:
-        """Store an integer that fits; the value grows where it must."""
+        """Write an integer that fits the field, extending the string if necessary."""
         if len(value) < self.end_byte:
             value.extend(bytes(self.end_byte - len(value)))
         first = self.offset >> 3
@@ -68,7 +68,7 @@ class Field(msgspec.Struct, frozen=True):
         value[first : self.end_byte] = chunk.to_bytes(self.end_byte - first, "big")
 
     def fit(self, number: int, overflow: bytes) -> int | None:
-        """Return what an integer becomes here: itself, wrapped, saturated, or None where that is to fail."""
+        """Apply the overflow mode: return the number unchanged, wrapped or saturated, or None for FAIL."""
         lowest, highest = self.bounds
         if lowest <= number <= highest:
             return number
@@ -80,7 +80,7 @@ class Field(msgspec.Struct, frozen=True):
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """One step: GET, SET or INCRBY of a field."""
+    """A GET, SET or INCRBY of a field."""
 
     kind: bytes
     field: Field
@@ -88,19 +88,19 @@ class Operation(msgspec.Struct, frozen=True):
     overflow: bytes
 
     def wanted(self, old: int) -> int:
-        """Return what the field is to become if it can."""
+        """Return the field's new value before overflow handling."""
         if self.kind == b"INCRBY":
             return old + self.argument
-        # A negative number set in a field without a sign is Redis' unsigned 64-bit number of the same bits: far above, not below.
+        # Redis reinterprets a negative number for an unsigned field as uint64, so it overflows instead of underflowing.
         return self.argument if self.field.signed else self.argument & _UNSIGNED_64_BITS
 
 
-def _parse_field(session: Session, kind: bytes, place: bytes) -> Field:
+def _parse_field(session: Session, kind: bytes, offset_arg: bytes) -> Field:
     width = _WIDTHS.get(kind)
     if width is None:
         raise CommandError(_BAD_TYPE)
-    multiplied = place[:1] == b"#"
-    offset = parse_int(place[1:] if multiplied else place, _BAD_OFFSET)
+    multiplied = offset_arg[:1] == b"#"
+    offset = parse_int(offset_arg[1:] if multiplied else offset_arg, _BAD_OFFSET)
     if multiplied:
         offset *= width
     if offset < 0 or offset >> 3 >= session.server.value_max_bytes:
@@ -111,22 +111,22 @@ def _parse_field(session: Session, kind: bytes, place: bytes) -> Field:
 def _parse(session: Session, args: list[bytes], *, read_only: bool) -> list[Operation]:
     operations = []
     overflow = b"WRAP"
-    at = 2
-    while at < len(args):
-        kind = args[at].upper()
-        left = len(args) - 1 - at
-        if kind == b"GET" and left >= 2:
-            operations.append(Operation(kind, _parse_field(session, args[at + 1], args[at + 2]), 0, overflow))
-            at += 3
-        elif kind in (b"SET", b"INCRBY") and left >= 3:
-            field = _parse_field(session, args[at + 1], args[at + 2])
-            operations.append(Operation(kind, field, parse_int(args[at + 3]), overflow))
-            at += 4
-        elif kind == b"OVERFLOW" and left >= 1:
-            overflow = args[at + 1].upper()
+    i = 2
+    while i < len(args):
+        kind = args[i].upper()
+        remaining = len(args) - 1 - i
+        if kind == b"GET" and remaining >= 2:
+            operations.append(Operation(kind, _parse_field(session, args[i + 1], args[i + 2]), 0, overflow))
+            i += 3
+        elif kind in (b"SET", b"INCRBY") and remaining >= 3:
+            field = _parse_field(session, args[i + 1], args[i + 2])
+            operations.append(Operation(kind, field, parse_int(args[i + 3]), overflow))
+            i += 4
+        elif kind == b"OVERFLOW" and remaining >= 1:
+            overflow = args[i + 1].upper()
             if overflow not in _OVERFLOWS:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
-            at += 2
+            i += 2
         else:
             raise CommandError(SYNTAX_ERROR)
     if read_only and any(operation.kind != b"GET" for operation in operations):
@@ -142,7 +142,7 @@ def _run(session: Session, args: list[bytes], *, read_only: bool) -> bytes:
         found = missing_string(found)
     if not writes:
         return array([integer(operation.field.read(found)) for operation in operations])
-    # Of a long value, no more than what they are about.
+    # Copy only the affected range of the string.
     first = min(operation.field.offset for operation in operations) >> 3
     end = max(operation.field.end_byte for operation in operations)
     changed = len(found) < max(writes)
@@ -172,13 +172,13 @@ def _run(session: Session, args: list[bytes], *, read_only: bool) -> bytes:
 
 
 def _access_of(request: Sequence[bytes]) -> str:
-    """Return how a request uses its key: one that has nothing but GET, and OVERFLOW, reads it."""
-    at = 2
-    while at < len(request):
-        width = {b"GET": 3, b"OVERFLOW": 2}.get(request[at].upper(), 0)
-        if not width or at + width > len(request):
+    """Return the key's access flags. A request with only GET and OVERFLOW is read-only."""
+    i = 2
+    while i < len(request):
+        width = {b"GET": 3, b"OVERFLOW": 2}.get(request[i].upper(), 0)
+        if not width or i + width > len(request):
             return "RW access update"
-        at += width
+        i += width
     return "RO access"
 
 

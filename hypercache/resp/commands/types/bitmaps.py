@@ -1,4 +1,4 @@
-"""The bitmap family: a value as a row of bits, the first byte's highest bit first."""
+"""Bitmap commands. Bit 0 is the most significant bit of the first byte."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _TRIES_COUNT: Final = 3
 
 
 def parse_bit_offset(session: Session, argument: bytes) -> int:
-    """Return a bit offset. Raises CommandError if it is invalid or beyond the longest value."""
+    """Parse a bit offset. Raises CommandError if it is invalid or exceeds the maximum value size."""
     offset = parse_int(argument, _BAD_OFFSET)
     if not 0 <= offset >> 3 < session.server.value_max_bytes:
         raise CommandError(f"ERR {_BAD_OFFSET}")
@@ -39,62 +39,62 @@ _command = partial(command, group=_GROUP, keys=_KEY)
 
 @_command("setbit", 4, "write denyoom", "Sets or clears the bit at offset of the string value.", since="2.2.0")
 def setbit(session: Session, args: list[bytes]) -> bytes:
-    """Set a bit; answer what it was."""
+    """Set a bit and reply with its old value."""
     offset = parse_bit_offset(session, args[2])
     if args[3] not in (b"0", b"1"):
         raise CommandError("ERR bit is not an integer or out of range")
     store, key = session.store, args[1]
-    place, mask = offset >> 3, 0x80 >> (offset & 7)
+    index, mask = offset >> 3, 0x80 >> (offset & 7)
     value = store.peek(key)
     if type(value) is not bytes:
         value = missing_string(value)
     length = len(value)
-    byte = value[place] if place < length else 0
+    byte = value[index] if index < length else 0
     changed = byte | mask if args[3] == b"1" else byte & ~mask
-    if changed == byte and place < length:
+    if changed == byte and index < length:
         store.touch(key)
     else:
-        # Where it is long it changes in place, if nobody has it.
+        # Drop the reference: a large value is patched in place only if it has no other references.
         del value
-        store.patch(key, place, bytes((changed,)), args)
+        store.patch(key, index, bytes((changed,)), args)
         notify(session, "$", "setbit", key)
     return ONE if byte & mask else ZERO
 
 
 @_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0")
 def getbit(session: Session, args: list[bytes]) -> bytes:
-    """Answer a bit; behind the value's end it is 0."""
+    """Reply with a bit. Bits past the end of the string are 0."""
     offset = parse_bit_offset(session, args[2])
     value = session.store.get(args[1])
     if type(value) is not bytes:
         value = missing_string(value)
-    place = offset >> 3
-    return ONE if place < len(value) and value[place] & 0x80 >> (offset & 7) else ZERO
+    index = offset >> 3
+    return ONE if index < len(value) and value[index] & 0x80 >> (offset & 7) else ZERO
 
 
-def _counts_bits(args: list[bytes], at: int) -> bool:
-    if len(args) <= at:
+def _counts_bits(args: list[bytes], i: int) -> bool:
+    if len(args) <= i:
         return False
-    unit = args[at].upper()
+    unit = args[i].upper()
     if unit not in (b"BIT", b"BYTE"):
         raise CommandError(SYNTAX_ERROR)
     return unit == b"BIT"
 
 
 def _count(value: bytes, low: int, high: int) -> Walk:
-    """Count the ones among the bits from ``low`` to before ``high``."""
+    """Count the set bits in the bit range ``[low, high)``."""
     if low >= high:
         return ZERO
     first, last = low >> 3, (high + 7) >> 3
     count: int = yield partial(count_ones, value, first, last)
     before = value[first] >> 8 - (low & 7)
-    behind = value[last - 1] & (1 << (-high & 7)) - 1
-    return integer(count - before.bit_count() - behind.bit_count())
+    after = value[last - 1] & (1 << (-high & 7)) - 1
+    return integer(count - before.bit_count() - after.bit_count())
 
 
 @_command("bitcount", -2, "readonly", "Counts the number of set bits in a string.", since="2.6.0")
 def bitcount(session: Session, args: list[bytes]) -> bytes | None:
-    """Count ones: ``BITCOUNT key [start end [BYTE|BIT]]``."""
+    """Count set bits: ``BITCOUNT key [start end [BYTE|BIT]]``."""
     value = session.store.get(args[1])
     if type(value) is not bytes:
         missing_string(value)
@@ -105,7 +105,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError(SYNTAX_ERROR)
     start, end = parse_int(args[2]), parse_int(args[3])
     if start < 0 and end < 0 and start > end:
-        # Redis answers before it reads the unit.
+        # Redis replies before it parses the unit.
         return ZERO
     by_bits = _counts_bits(args, 4)
     low, high = slice_bounds(start, end, len(value) * 8 if by_bits else len(value))
@@ -115,7 +115,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes | None:
 
 
 def _run(session: Session, args: list[bytes], size: int, walk: Walk) -> bytes | None:
-    """Work through so many bytes: at once where they are few."""
+    """Run an operation over ``size`` bytes: immediately if small, otherwise as a long-running command."""
     return whole(walk) if size <= WORK_AT_ONCE_BYTES else at_length(session, args, walk)
 
 
@@ -138,31 +138,31 @@ def bitpos(session: Session, args: list[bytes]) -> bytes | None:
         by_bits = _counts_bits(args, 5)
         end = parse_int(args[4])
     length = len(value) * 8 if by_bits else len(value)
-    # Unlike elsewhere, two ends before the value's start mean its first place.
+    # Unlike in other commands, two offsets before the start select the first position.
     low = max(0, start + length if start < 0 else start)
     high = min(max(0, end + length if end < 0 else end), length - 1) + 1
     if low >= high:
         return MINUS_ONE
     if not by_bits:
         low, high = low * 8, high * 8
-    # Without an end the value counts as followed by zeros.
-    behind = len(value) * 8 if not bit and len(args) <= 4 else -1
-    return _run(session, args, high - low >> 3, _find(value, bit, low, high, behind))
+    # Without an end argument, the string counts as padded with zeros.
+    after = len(value) * 8 if not bit and len(args) <= 4 else -1
+    return _run(session, args, high - low >> 3, _find(value, bit, low, high, after))
 
 
-def _find(value: bytes, bit: int, low: int, high: int, otherwise: int) -> Walk:
-    """Find the first such bit from ``low`` to before ``high``."""
+def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
+    """Find the first matching bit in the bit range ``[low, high)``."""
     flip = 0 if bit else 0xFF
-    at, last = low >> 3, (high + 7) >> 3
-    # The first byte alone may count in part only; behind the last bit a find is as good as none.
-    byte = (value[at] ^ flip) & 0xFF >> (low & 7)
+    i, last = low >> 3, (high + 7) >> 3
+    # Only the first byte needs a mask. A match past the last bit is discarded below.
+    byte = (value[i] ^ flip) & 0xFF >> (low & 7)
     if not byte:
-        at = yield partial(first_other, value, at + 1, last, flip)
-        if at >= last:
-            return integer(otherwise)
-        byte = value[at] ^ flip
-    place = at * 8 + 8 - byte.bit_length()
-    return integer(place if place < high else otherwise)
+        i = yield partial(first_other, value, i + 1, last, flip)
+        if i >= last:
+            return integer(not_found)
+        byte = value[i] ^ flip
+    index = i * 8 + 8 - byte.bit_length()
+    return integer(index if index < high else not_found)
 
 
 @_command(
@@ -175,7 +175,7 @@ def _find(value: bytes, bit: int, low: int, high: int, otherwise: int) -> Walk:
     access="OW update, RO access",
 )
 def bitop(session: Session, args: list[bytes]) -> bytes | None:
-    """Combine values: ``BITOP AND|OR|XOR|NOT destination key …``; answer the result's length."""
+    """Combine strings and reply with the result's length: ``BITOP AND|OR|XOR|NOT destination key …``."""
     operation = args[1].upper()
     if operation not in OPERATIONS:
         raise CommandError(SYNTAX_ERROR)
@@ -185,21 +185,21 @@ def bitop(session: Session, args: list[bytes]) -> bytes | None:
     return _run(session, args, sum(map(len, values)), _combine(session, operation, args[2], args[3:], values))
 
 
-def _values(look: Callable[[bytes], bytes | None], keys: list[bytes]) -> list[bytes]:
-    return [value if type(value) is bytes else missing_string(value) for value in map(look, keys)]
+def _values(get: Callable[[bytes], bytes | None], keys: list[bytes]) -> list[bytes]:
+    return [value if type(value) is bytes else missing_string(value) for value in map(get, keys)]
 
 
 def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes], values: list[bytes]) -> Walk:
-    """Combine values, which must still be what is under the keys when the result is put there."""
+    """Combine the values and store the result. Retry if a source key changed in the meantime."""
     for _ in range(_TRIES_COUNT):
         result: bytes = yield partial(combined, operation, values)
-        # They count as used once.
+        # Peek, so that each key counts as accessed only once.
         now = _values(session.store.peek, keys)
         if all(map(_is_same, values, now)):
             break
         values = now
     else:
-        # They change all the time.
+        # The sources keep changing, so compute without yielding.
         result = combined(operation, values)
     length = len(result)
     if length:
@@ -211,5 +211,5 @@ def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes
 
 
 def _is_same(before: bytes, now: bytes) -> bool:
-    """Say whether a value has not changed: a long one is the same object then."""
+    """Return True if a value is unchanged. Large values are compared by identity."""
     return before is now or (len(now) <= WORK_AT_ONCE_BYTES and before == now)

@@ -1,4 +1,4 @@
-"""The geo family: places as the scores of a sorted set."""
+"""Geospatial commands. Locations are stored as the scores of a sorted set."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _UNITS: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _command = partial(command, group="geo", keys=(1, 1, 1), since="3.2.0")
 
 
-def _place(longitude: bytes, latitude: bytes) -> tuple[float, float]:
+def _parse_location(longitude: bytes, latitude: bytes) -> tuple[float, float]:
     x, y = parse_double(longitude), parse_double(latitude)
     if abs(x) > LONGITUDE_MAX or abs(y) > LATITUDE_MAX:
         raise CommandError(f"ERR invalid longitude,latitude pair {x:f},{y:f}")
@@ -53,15 +53,15 @@ def _length(meters: float) -> bytes:
 
 @_command("geoadd", -5, "write denyoom", "Adds one or more members to a geospatial index.", access="RW update")
 def geoadd(session: Session, args: list[bytes]) -> bytes:
-    """Set places: ``GEOADD key [NX|XX] [CH] longitude latitude member …``."""
-    at = 2
-    while at < len(args) and args[at].upper() in (b"NX", b"XX", b"CH"):
-        at += 1
-    if (len(args) - at) % 3 or {b"NX", b"XX"} <= {each.upper() for each in args[2:at]}:
+    """Add locations: ``GEOADD key [NX|XX] [CH] longitude latitude member …``."""
+    i = 2
+    while i < len(args) and args[i].upper() in (b"NX", b"XX", b"CH"):
+        i += 1
+    if (len(args) - i) % 3 or {b"NX", b"XX"} <= {each.upper() for each in args[2:i]}:
         raise CommandError(SYNTAX_ERROR)
-    request = [b"zadd", *args[1:at]]
-    for first in range(at, len(args), 3):
-        request += (b"%d" % cell_of(*_place(args[first], args[first + 1])).number, args[first + 2])
+    request = [b"zadd", *args[1:i]]
+    for first in range(i, len(args), 3):
+        request += (b"%d" % cell_of(*_parse_location(args[first], args[first + 1])).number, args[first + 2])
     return zadd.function(session, request) or b""
 
 
@@ -84,14 +84,14 @@ def geopos(session: Session, args: list[bytes]) -> bytes:
 
 @_command("geohash", -2, "readonly", "Returns members from a geospatial index as geohash strings.")
 def geohash_(session: Session, args: list[bytes]) -> bytes:
-    """Answer the places of members as texts that others know."""
+    """Reply with the standard geohash strings of members."""
     value = _scores(session, args[1])
     return array([bulk_or_nil(session.resp, geohash(*place_of(value[each])) if each in value else None) for each in args[2:]])
 
 
 @_command("geodist", -4, "readonly", "Returns the distance between two members of a geospatial index.")
 def geodist(session: Session, args: list[bytes]) -> bytes:
-    """Answer how far two members are from each other: ``GEODIST key member member [unit]``."""
+    """Reply with the distance between two members: ``GEODIST key member member [unit]``."""
     if len(args) > 5:
         raise CommandError(SYNTAX_ERROR)
     unit = _unit(args[4]) if len(args) == 5 else 1.0
@@ -105,7 +105,7 @@ def geodist(session: Session, args: list[bytes]) -> bytes:
 
 
 class _Search(msgspec.Struct):
-    """What is looked for, and how it is answered."""
+    """A parsed search: its area and its reply options."""
 
     center: tuple[float, float] | None = None
     radius: float | None = None
@@ -135,9 +135,9 @@ class _Search(msgspec.Struct):
         self.unit = _unit(unit)
         self.box = sides[0] * self.unit, sides[1] * self.unit
 
-    def read_common(self, args: list[bytes], at: int) -> int:
-        """Read an option that every search has; return the place behind it, its own where it is none."""
-        option = args[at].upper()
+    def read_common(self, args: list[bytes], i: int) -> int:
+        """Parse an option common to all searches. Return the index after it, or the same index if it is not one."""
+        option = args[i].upper()
         if option == b"WITHDIST":
             self.with_distance = True
         elif option == b"WITHHASH":
@@ -148,51 +148,51 @@ class _Search(msgspec.Struct):
             self.any = True
         elif option in (b"ASC", b"DESC"):
             self.descending = option == b"DESC"
-        elif option == b"COUNT" and at + 1 < len(args):
-            at += 1
-            self.count = parse_int(args[at])
+        elif option == b"COUNT" and i + 1 < len(args):
+            i += 1
+            self.count = parse_int(args[i])
             if self.count <= 0:
                 raise CommandError("ERR COUNT must be > 0")
         else:
-            return at
-        return at + 1
+            return i
+        return i + 1
 
     def find(self, value: SortedSet) -> list[tuple[float, float, bytes]]:
-        """Return distance, score and member of each that lies within, in the order that was asked for."""
+        """Return distance, score and member of each match, in the requested order."""
         assert self.center is not None, "it was given"
         width, height = self.box or (None, None)
         shape = Shape(self.center, self.radius or 0.0, width, height)
-        most = self.count if self.any else 0
+        limit = self.count if self.any else 0
         found: list[tuple[float, float, bytes]] = []
         for cell in shape.cells():
             lowest, beyond = cell.scores
             for score, member in value.between(lowest, beyond):
-                away = shape.distance_within(place_of(score))
-                if away is not None:
-                    found.append((away, score, member))
-                    if len(found) == most:
+                meters = shape.distance_within(place_of(score))
+                if meters is not None:
+                    found.append((meters, score, member))
+                    if len(found) == limit:
                         break
-            if most and len(found) >= most:
+            if limit and len(found) >= limit:
                 break
         if self.descending is not None or (self.count and not self.any):
             found.sort(key=lambda each: each[0], reverse=bool(self.descending))
         return found[: self.count or None]
 
     def answer(self, session: Session, value: SortedSet | None, event: str) -> bytes:
-        """Search, and answer or store what is found."""
+        """Run the search, and reply with the matches or store them."""
         found = [] if value is None else self.find(value)
         if self.target is not None:
-            scores = [(member, away / self.unit if self.stores_distance else score) for away, score, member in found]
+            scores = [(member, meters / self.unit if self.stores_distance else score) for meters, score, member in found]
             stored(session, self.target, SortedSet(scores), "z", event)
             return integer(len(found))
         if not (self.with_distance or self.with_score or self.with_place):
             return array([bulk(member) for _, _, member in found])
-        return array([self._row(session.resp, *each) for each in found]) if found else EMPTY_ARRAY
+        return array([self._match_reply(session.resp, *each) for each in found]) if found else EMPTY_ARRAY
 
-    def _row(self, resp: int, away: float, score: float, member: bytes) -> bytes:
+    def _match_reply(self, resp: int, meters: float, score: float, member: bytes) -> bytes:
         parts = [bulk(member)]
         if self.with_distance:
-            parts.append(_length(away / self.unit))
+            parts.append(_length(meters / self.unit))
         if self.with_score:
             parts.append(integer(int(score)))
         if self.with_place:
@@ -200,42 +200,42 @@ class _Search(msgspec.Struct):
         return array(parts)
 
 
-def _member_place(value: SortedSet, member: bytes) -> tuple[float, float]:
+def _member_location(value: SortedSet, member: bytes) -> tuple[float, float]:
     if member not in value:
         raise CommandError("ERR could not decode requested zset member")
     return place_of(value[member])
 
 
-def _searching(session: Session, args: list[bytes], first: int, *, stores: bool) -> bytes:
-    """Run GEOSEARCH, whose key stands at a place of the arguments, and the options behind it."""
+def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool) -> bytes:
+    """Run GEOSEARCH or GEOSEARCHSTORE. ``first`` is the index of the source key, which the options follow."""
     name = args[0].decode(errors="replace")
     value = look_up(session, args[first], SortedSet)
     search = _Search(target=args[1] if stores else None)
     located = False
-    at = first + 1
-    while at < len(args):
-        behind = search.read_common(args, at)
-        option, left = args[at].upper(), len(args) - at - 1
-        if behind != at:
-            at = behind
+    i = first + 1
+    while i < len(args):
+        following = search.read_common(args, i)
+        option, remaining = args[i].upper(), len(args) - i - 1
+        if following != i:
+            i = following
         elif option == b"STOREDIST" and stores:
             search.stores_distance = True
-            at += 1
-        elif option == b"FROMMEMBER" and left and not (located and not search.from_member):
+            i += 1
+        elif option == b"FROMMEMBER" and remaining and not (located and not search.from_member):
             search.from_member = located = True
             if value is not None:
-                search.center = _member_place(value, args[at + 1])
-            at += 2
-        elif option == b"FROMLONLAT" and left >= 2 and not search.from_member:
-            search.center = _place(args[at + 1], args[at + 2])
+                search.center = _member_location(value, args[i + 1])
+            i += 2
+        elif option == b"FROMLONLAT" and remaining >= 2 and not search.from_member:
+            search.center = _parse_location(args[i + 1], args[i + 2])
             located = True
-            at += 3
-        elif option == b"BYRADIUS" and left >= 2 and search.box is None:
-            search.read_distance(args[at + 1], args[at + 2])
-            at += 3
-        elif option == b"BYBOX" and left >= 3 and search.radius is None:
-            search.read_box(args[at + 1], args[at + 2], args[at + 3])
-            at += 4
+            i += 3
+        elif option == b"BYRADIUS" and remaining >= 2 and search.box is None:
+            search.read_distance(args[i + 1], args[i + 2])
+            i += 3
+        elif option == b"BYBOX" and remaining >= 3 and search.radius is None:
+            search.read_box(args[i + 1], args[i + 2], args[i + 3])
+            i += 4
         else:
             raise CommandError(SYNTAX_ERROR)
     if stores and (search.with_distance or search.with_score or search.with_place):
@@ -251,7 +251,7 @@ def _searching(session: Session, args: list[bytes], first: int, *, stores: bool)
 
 @_command("geosearch", -7, "readonly", "Queries a geospatial index for members inside an area of a box or a circle.", since="6.2.0")
 def geosearch(session: Session, args: list[bytes]) -> bytes:
-    return _searching(session, args, 1, stores=False)
+    return _geosearch(session, args, 1, stores=False)
 
 
 @_command(
@@ -264,28 +264,28 @@ def geosearch(session: Session, args: list[bytes]) -> bytes:
     access="OW update, RO access",
 )
 def geosearchstore(session: Session, args: list[bytes]) -> bytes:
-    return _searching(session, args, 2, stores=True)
+    return _geosearch(session, args, 2, stores=True)
 
 
 def _within_radius(session: Session, args: list[bytes], *, by_member: bool, stores: bool) -> bytes:
-    """Run one of the older searches: a circle around a place, or a member."""
+    """Run a GEORADIUS variant: a circle around a location or a member."""
     value = look_up(session, args[1], SortedSet)
     search = _Search()
-    at = 5 if by_member else 6
+    i = 5 if by_member else 6
     if not by_member:
-        search.center = _place(args[2], args[3])
+        search.center = _parse_location(args[2], args[3])
     elif value is not None:
-        search.center = _member_place(value, args[2])
+        search.center = _member_location(value, args[2])
     if value is not None or not by_member:
-        search.read_distance(args[at - 2], args[at - 1])
-    while at < len(args):
-        behind = search.read_common(args, at)
-        if behind == at:
-            if args[at].upper() not in (b"STORE", b"STOREDIST") or not stores or at + 1 == len(args):
+        search.read_distance(args[i - 2], args[i - 1])
+    while i < len(args):
+        following = search.read_common(args, i)
+        if following == i:
+            if args[i].upper() not in (b"STORE", b"STOREDIST") or not stores or i + 1 == len(args):
                 raise CommandError(SYNTAX_ERROR)
-            search.target, search.stores_distance = args[at + 1], args[at].upper() == b"STOREDIST"
-            behind = at + 2
-        at = behind
+            search.target, search.stores_distance = args[i + 1], args[i].upper() == b"STOREDIST"
+            following = i + 2
+        i = following
     if search.target is not None and (search.with_distance or search.with_score or search.with_place):
         raise CommandError("ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
     if search.any and not search.count:
@@ -297,10 +297,10 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
     first = 5 if by_member else 6
 
     def keys_of(request: Sequence[bytes]) -> Sequence[int]:
-        targets = [at + 1 for at in range(first, len(request) - 1) if stores and request[at].upper() in (b"STORE", b"STOREDIST")]
+        targets = [i + 1 for i in range(first, len(request) - 1) if stores and request[i].upper() in (b"STORE", b"STOREDIST")]
         return [1, *targets[-1:]]
 
-    def answer(session: Session, args: list[bytes]) -> bytes:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         return _within_radius(session, args, by_member=by_member, stores=stores)
 
     return command(
@@ -313,7 +313,7 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
         since=since,
         access="RO access, OW update" if stores else "",
         wants=(lambda request: "TYPES" if len(keys_of(request)) > 1 else "") if stores else None,
-    )(answer)
+    )(handler)
 
 
 georadius = _radius(

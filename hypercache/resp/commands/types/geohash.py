@@ -1,6 +1,6 @@
-"""Places on the earth as 52-bit numbers: near ones often have near numbers.
+"""52-bit geohash encoding. Nearby locations usually have nearby hashes.
 
-Longitude and latitude are cut in halves in turn; each half is a bit. With fewer halvings a number names a *cell*.
+Longitude and latitude are halved alternately, and each halving yields one bit. A shorter prefix identifies a *cell*.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """One of ``4 ** steps`` parts of the map, counted from the west and from the south."""
+    """One of ``4 ** steps`` map cells, indexed from the west and the south."""
 
     east: int
     north: int
@@ -28,12 +28,12 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """The bits of both in turn."""
+        """The interleaved bits of both indexes."""
         return _spread(self.north) | _spread(self.east) << 1
 
     @property
     def scores(self) -> tuple[int, int]:
-        """The lowest number of a place within it, and the lowest one beyond."""
+        """The half-open range of the scores inside the cell."""
         shift = 2 * (STEPS - self.steps)
         return self.number << shift, (self.number + 1) << shift
 
@@ -41,18 +41,18 @@ class Cell(msgspec.Struct, frozen=True):
     def bounds(self) -> tuple[float, float, float, float]:
         """West, south, east, north, in degrees."""
         count = 1 << self.steps
-        west, east = [-LONGITUDE_MAX + (at / count) * (2 * LONGITUDE_MAX) for at in (self.east, self.east + 1)]
-        south, north = [-LATITUDE_MAX + (at / count) * (2 * LATITUDE_MAX) for at in (self.north, self.north + 1)]
+        west, east = [-LONGITUDE_MAX + (i / count) * (2 * LONGITUDE_MAX) for i in (self.east, self.east + 1)]
+        south, north = [-LATITUDE_MAX + (i / count) * (2 * LATITUDE_MAX) for i in (self.north, self.north + 1)]
         return west, south, east, north
 
     def beside(self, east: int, north: int) -> Cell:
-        """Return the cell so many to the east and to the north, around the map where it ends."""
+        """Return the cell at an offset to the east and north, wrapping around at the map's edges."""
         mask = (1 << self.steps) - 1
         return Cell((self.east + east) & mask, (self.north + north) & mask, self.steps)
 
 
 def _spread(number: int) -> int:
-    """Return a number with a zero behind each bit."""
+    """Interleave the bits of a number with zeros."""
     for shift, mask in (
         (16, 0x0000FFFF0000FFFF),
         (8, 0x00FF00FF00FF00FF),
@@ -65,7 +65,7 @@ def _spread(number: int) -> int:
 
 
 def _gathered(number: int) -> int:
-    """Return every other bit of a number, from the lowest on."""
+    """Extract the even bits of a number; the inverse of `_spread`."""
     number &= 0x5555555555555555
     for shift, mask in (
         (1, 0x3333333333333333),
@@ -79,7 +79,7 @@ def _gathered(number: int) -> int:
 
 
 def cell_of(longitude: float, latitude: float, steps: int = STEPS, *, highest: float = LATITUDE_MAX) -> Cell:
-    """Return the cell of a place, on a map that reaches to a latitude."""
+    """Return the cell that contains a location. ``highest`` is the map's maximum latitude."""
     count = 1 << steps
     east = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * count)
     north = int((latitude + highest) / (2 * highest) * count)
@@ -87,7 +87,7 @@ def cell_of(longitude: float, latitude: float, steps: int = STEPS, *, highest: f
 
 
 def place_of(score: float) -> tuple[float, float]:
-    """Return longitude and latitude of a number."""
+    """Decode a score into longitude and latitude."""
     number = int(score)
     west, south, east, north = Cell(_gathered(number >> 1), _gathered(number), STEPS).bounds
     longitude, latitude = (west + east) / 2, (south + north) / 2
@@ -95,13 +95,13 @@ def place_of(score: float) -> tuple[float, float]:
 
 
 def geohash(longitude: float, latitude: float) -> bytes:
-    """Return the text by which others know a place (geohash.org), of 11 characters; the last has no bits left."""
+    """Return the standard 11-character geohash (geohash.org). No bits remain for the last character, so it is 0."""
     number = cell_of(longitude, latitude, highest=90.0).number
-    return bytes(_ALPHABET[number >> 52 - 5 * at & 31] for at in range(1, 11)) + b"0"
+    return bytes(_ALPHABET[number >> 52 - 5 * i & 31] for i in range(1, 11)) + b"0"
 
 
 def distance(first: tuple[float, float], second: tuple[float, float]) -> float:
-    """Return the distance of two places in meters, along the surface of a sphere."""
+    """Return the haversine distance between two locations in meters."""
     lift = sin((second[0] * _DEGREE - first[0] * _DEGREE) / 2)
     south, north = first[1] * _DEGREE, second[1] * _DEGREE
     if not lift:
@@ -118,27 +118,27 @@ class Shape(msgspec.Struct, frozen=True):
     width: float | None = None
     height: float | None = None
 
-    def distance_within(self, place: tuple[float, float]) -> float | None:
-        """Return how far a place is from the centre, None where it lies outside."""
+    def distance_within(self, location: tuple[float, float]) -> float | None:
+        """Return a location's distance from the center, or None if it is outside the shape."""
         if self.width is None or self.height is None:
-            away = distance(self.center, place)
-            return away if away <= self.radius else None
-        if distance((0, place[1]), (0, self.center[1])) > self.height / 2:
+            meters = distance(self.center, location)
+            return meters if meters <= self.radius else None
+        if distance((0, location[1]), (0, self.center[1])) > self.height / 2:
             return None
-        if distance(place, (self.center[0], place[1])) > self.width / 2:
+        if distance(location, (self.center[0], location[1])) > self.width / 2:
             return None
-        return distance(self.center, place)
+        return distance(self.center, location)
 
     def cells(self) -> list[Cell]:
-        """Return cells that hold all of it, nine at most."""
+        """Return up to 9 cells that cover the shape."""
         longitude, latitude = self.center
         circle = self.width is None or self.height is None
         high, wide = (self.radius, self.radius) if circle else ((self.height or 0) / 2, (self.width or 0) / 2)
-        up = high / _EARTH_RADIUS_METERS / _DEGREE
-        # Where the shape is widest in degrees.
-        edge = latitude - up if latitude < 0 else latitude + up
-        aside = wide / _EARTH_RADIUS_METERS / cos(radians(edge)) / _DEGREE
-        west, south, east, north = longitude - aside, latitude - up, longitude + aside, latitude + up
+        half_height = high / _EARTH_RADIUS_METERS / _DEGREE
+        # The latitude at which the shape spans the most degrees of longitude.
+        edge = latitude - half_height if latitude < 0 else latitude + half_height
+        half_width = wide / _EARTH_RADIUS_METERS / cos(radians(edge)) / _DEGREE
+        west, south, east, north = longitude - half_width, latitude - half_height, longitude + half_width, latitude + half_height
         steps = _steps_for(self.radius if circle else sqrt(wide * wide + high * high), latitude)
         middle = cell_of(longitude, latitude, steps)
         if steps > 1 and (
@@ -162,14 +162,14 @@ class Shape(msgspec.Struct, frozen=True):
         found = [middle]
         for x, y in around:
             cell = middle.beside(x, y)
-            # With few cells those beside each other may be the same.
+            # On a coarse grid, neighbours may be the same cell.
             if cell != found[-1]:
                 found.append(cell)
         return found
 
 
 def _steps_for(radius: float, latitude: float) -> int:
-    """Return with how many halvings nine cells hold a circle."""
+    """Return the precision at which 9 cells cover a circle."""
     if not radius:
         return STEPS
     steps = -1

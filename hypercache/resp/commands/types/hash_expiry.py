@@ -1,4 +1,4 @@
-"""Expiry of single fields of hashes, as Redis 7.4 and 8 have it."""
+"""Hash field expiration, as in Redis 7.4 and 8."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _LATEST_MS: Final = (1 << 46) - 1
-"""No field expires later, in Redis either."""
+"""The latest allowed deadline, the same as in Redis."""
 
 _ABSENT: Final = -2
 _NEVER: Final = -1
@@ -34,19 +34,19 @@ _FIELDS_MISSING: Final = "ERR missing FIELDS argument"
 _FIELDS_MAX_COUNT: Final = (1 << 31) - 1
 
 
-def _wanted(request: Sequence[bytes]) -> str:
+def _required_feature(request: Sequence[bytes]) -> str:
     """Return the feature that the cluster needs for a write. Earlier releases refuse repeated and trailing options."""
     words = [word.upper() for word in request[2:7]]
     if b"FIELDS" not in words:
         return "FIELD_OPTIONS"
-    at = words.index(b"FIELDS")
-    count, *rest = request[at + 3 :] or [b""]
+    i = words.index(b"FIELDS")
+    count, *rest = request[i + 3 :] or [b""]
     width = 2 if request[0].upper() == b"HSETEX" else 1
     trails = count.isdigit() and len(count) <= len(b"%d" % _FIELDS_MAX_COUNT) and int(count) * width < len(rest)
-    return "FIELD_OPTIONS" if trails or len(set(words[:at])) < at else "FIELDS"
+    return "FIELD_OPTIONS" if trails or len(set(words[:i])) < i else "FIELDS"
 
 
-def _of_fields(
+def _field_command(
     name: str, arity: int, flags: str, summary: str, since: str = "7.4.0", access: str = "RW update"
 ) -> Callable[[CommandFunction], Command]:
     return command(
@@ -58,14 +58,14 @@ def _of_fields(
         group="hash",
         since=since,
         access=access,
-        wants=None if "readonly" in flags else _wanted,
+        wants=None if "readonly" in flags else _required_feature,
     )
 
 
 # Arguments
 
 
-def _moment(argument: bytes, now_ms: int, name: str, *, seconds: bool, relative: bool) -> int:
+def _parse_deadline(argument: bytes, now_ms: int, name: str, *, seconds: bool, relative: bool) -> int:
     amount = parse_int(argument)
     if amount < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
@@ -76,9 +76,9 @@ def _moment(argument: bytes, now_ms: int, name: str, *, seconds: bool, relative:
     return max(1, moment)
 
 
-def _count(argument: bytes, refusal: str, most: int = _FIELDS_MAX_COUNT) -> int:
+def _count(argument: bytes, refusal: str, maximum: int = _FIELDS_MAX_COUNT) -> int:
     count = parse_int(argument, refusal)
-    if not 0 < count <= most:
+    if not 0 < count <= maximum:
         raise CommandError(f"ERR {refusal}")
     return count
 
@@ -107,23 +107,23 @@ def _field_block(args: list[bytes], at: int, refusal: str, width: int = 1) -> li
 
 def _expire_options(args: list[bytes]) -> tuple[bytes, list[bytes]]:
     """Return the condition (empty for none) and the fields of HEXPIRE and its variants, which may come in any order."""
-    at = 3
+    i = 3
     conditions: set[bytes] = set()
     fields: list[bytes] = []
-    while at < len(args):
-        option = args[at].upper()
+    while i < len(args):
+        option = args[i].upper()
         if option == b"FIELDS":
             if fields:
                 raise CommandError(_FIELDS_TWICE)
-            if at + 2 >= len(args):
+            if i + 2 >= len(args):
                 raise CommandError("ERR FIELDS requires at least numfields and one field argument")
-            fields = _field_block(args, at, "Parameter `numFields` should be greater than 0")
-            at += 1 + len(fields)
+            fields = _field_block(args, i, "Parameter `numFields` should be greater than 0")
+            i += 1 + len(fields)
         elif option in _CONDITIONS:
             conditions.add(option)
         else:
-            raise _unknown(args[at])
-        at += 1
+            raise _unknown(args[i])
+        i += 1
     if not fields:
         raise CommandError(_FIELDS_MISSING)
     if len(conditions) > 1:
@@ -134,21 +134,22 @@ def _expire_options(args: list[bytes]) -> tuple[bytes, list[bytes]]:
 def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, bytes, int, list[bytes]]:
     """Parse the arguments of HSETEX (``sets``) or HGETEX, which may come in any order.
 
-    Returns FNX, FXX or nothing; the expiry option or nothing; the deadline or 0; the fields, for HSETEX each with its value.
+    Returns the condition (FNX, FXX or empty), the expiry option (or empty), the deadline (or 0), and the fields. For HSETEX each
+    field is followed by its value.
     """
     name, keeps = ("hsetex", b"KEEPTTL") if sets else ("hgetex", b"PERSIST")
     condition = expiry = b""
-    moment, at = 0, 2
+    moment, i = 0, 2
     fields: list[bytes] = []
-    while at < len(args):
-        option = args[at].upper()
+    while i < len(args):
+        option = args[i].upper()
         if option == b"FIELDS":
             if fields:
                 raise CommandError(_FIELDS_TWICE)
-            if at + 1 == len(args):
+            if i + 1 == len(args):
                 raise CommandError(f"ERR wrong number of arguments for '{name}' command")
-            fields = _field_block(args, at, "invalid number of fields", 1 + sets)
-            at += 1 + len(fields)
+            fields = _field_block(args, i, "invalid number of fields", 1 + sets)
+            i += 1 + len(fields)
         elif sets and option in (b"FNX", b"FXX"):
             if condition:
                 raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
@@ -158,27 +159,27 @@ def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, b
                 raise CommandError(_ONE_EXPIRY.format(keeps.decode()))
             expiry = option
             if option in EXPIRY_UNITS:
-                at += 1
-                if at == len(args):
+                i += 1
+                if i == len(args):
                     raise CommandError("ERR missing expire time")
                 seconds, relative = EXPIRY_UNITS[option]
-                moment = _moment(args[at], now_ms, name, seconds=seconds, relative=relative)
+                moment = _parse_deadline(args[i], now_ms, name, seconds=seconds, relative=relative)
         else:
-            raise _unknown(args[at])
-        at += 1
+            raise _unknown(args[i])
+        i += 1
     if not fields:
         raise CommandError(_FIELDS_MISSING)
     return condition, expiry, moment, fields
 
 
-# What they do
+# Commands
 
 
 def _numbers(numbers: Iterable[int]) -> bytes:
     return array([integer(number) for number in numbers])
 
 
-def _told(name: bytes, key: bytes, options: Sequence[bytes], fields: Sequence[bytes]) -> list[bytes]:
+def _delta(name: bytes, key: bytes, options: Sequence[bytes], fields: Sequence[bytes]) -> list[bytes]:
     return [name, key, *options, b"FIELDS", b"%d" % len(fields), *fields]
 
 
@@ -192,25 +193,25 @@ def _remove(session: Session, key: bytes, value: Hash, fields: Sequence[bytes]) 
     changed(session, key, value, "h", "hdel", [b"HDEL", key, *fields])
 
 
-def _end(session: Session, key: bytes, value: Hash, fields: Sequence[bytes], moment: int) -> None:
-    """Have fields that are there expire; at once, where their time has come."""
+def _expire_fields(session: Session, key: bytes, value: Hash, fields: Sequence[bytes], moment: int) -> None:
+    """Set the deadline of existing fields, or delete them if it has passed."""
     if moment <= session.store.now_ms:
         _remove(session, key, value, fields)
         return
     value = expiring(value)
     for field in fields:
         expire_at(value, field, moment)
-    changed(session, key, value, "h", "hexpire", _told(b"HPEXPIREAT", key, (b"%d" % moment,), fields))
+    changed(session, key, value, "h", "hexpire", _delta(b"HPEXPIREAT", key, (b"%d" % moment,), fields))
 
 
 def _persist(session: Session, key: bytes, value: Hash, fields: Iterable[bytes]) -> None:
     kept = [field for field in fields if persist(value, field)]
     if kept:
-        changed(session, key, value, "h", "hpersist", _told(b"HPERSIST", key, (), kept))
+        changed(session, key, value, "h", "hpersist", _delta(b"HPERSIST", key, (), kept))
 
 
-def _is_met(condition: bytes, before: int, moment: int) -> bool:
-    """Say whether a field may get a deadline in the place of another, 0 for none."""
+def _condition_holds(condition: bytes, before: int, moment: int) -> bool:
+    """Return True if the condition allows replacing the deadline ``before`` (0 for none)."""
     if condition in (b"NX", b"XX"):
         return bool(before) == (condition == b"XX")
     if condition == b"GT":
@@ -222,7 +223,7 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
     def expire(session: Session, args: list[bytes]) -> bytes:
         value = own(session, args[1], Hash)
         now_ms = session.store.now_ms
-        moment = _moment(args[2], now_ms, name, seconds=seconds, relative=relative)
+        moment = _parse_deadline(args[2], now_ms, name, seconds=seconds, relative=relative)
         condition, fields = _expire_options(args)
         if value is None:
             return _numbers([_ABSENT] * len(fields))
@@ -231,16 +232,16 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
         for field in fields:
             if field not in value or (field in chosen and moment <= now_ms):
                 replies.append(_ABSENT)
-            elif _is_met(condition, moment if field in chosen else deadline_of(value, field), moment):
+            elif _condition_holds(condition, moment if field in chosen else deadline_of(value, field), moment):
                 chosen[field] = None
                 replies.append(_DELETED if moment <= now_ms else _DONE)
             else:
                 replies.append(_REFUSED)
         if chosen:
-            _end(session, args[1], value, list(chosen), moment)
+            _expire_fields(session, args[1], value, list(chosen), moment)
         return _numbers(replies)
 
-    return _of_fields(name, -6, "write denyoom fast", summary)(expire)
+    return _field_command(name, -6, "write denyoom fast", summary)(expire)
 
 
 HEXPIRE = _setter("hexpire", "Set expiry for hash field using relative time to expire (seconds)", seconds=True, relative=True)
@@ -260,18 +261,18 @@ def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
         value = look_up(session, args[1], Hash)
         since = read_time(session) if relative else 0
 
-        def shown(field: bytes) -> int:
+        def field_ttl(field: bytes) -> int:
             if value is None or field not in value:
                 return _ABSENT
             deadline = deadline_of(value, field)
             if not deadline:
                 return _NEVER
-            left = max(0, deadline - since)
-            return -(-left // 1000) if seconds else left
+            remaining = max(0, deadline - since)
+            return -(-remaining // 1000) if seconds else remaining
 
-        return _numbers(map(shown, _fields(args)))
+        return _numbers(map(field_ttl, _fields(args)))
 
-    return _of_fields(name, -5, "readonly fast", summary, access="RO access")(ttl)
+    return _field_command(name, -5, "readonly fast", summary, access="RO access")(ttl)
 
 
 HTTL = _getter("httl", "Returns the TTL in seconds of a hash field.", seconds=True, relative=True)
@@ -284,9 +285,9 @@ HPEXPIRETIME = _getter(
 )
 
 
-@_of_fields("hpersist", -5, "write fast", "Removes the expiration time for each specified field")
+@_field_command("hpersist", -5, "write fast", "Removes the expiration time for each specified field")
 def hpersist(session: Session, args: list[bytes]) -> bytes:
-    """Answer of each field whether it would have expired, which it does no more."""
+    """Remove the deadlines of fields and reply with a status per field."""
     value = own(session, args[1], Hash)
     fields = _fields(args)
     if value is None:
@@ -302,19 +303,21 @@ def hpersist(session: Session, args: list[bytes]) -> bytes:
     return _numbers(replies)
 
 
-@_of_fields("hgetdel", -5, "write fast", "Returns the value of a field and deletes it from the hash.", "8.0.0", "RW access delete")
+@_field_command(
+    "hgetdel", -5, "write fast", "Returns the value of a field and deletes it from the hash.", "8.0.0", "RW access delete"
+)
 def hgetdel(session: Session, args: list[bytes]) -> bytes:
-    """Answer what is under fields, and remove them."""
+    """Reply with the values of fields and delete them."""
     value = own(session, args[1], Hash)
     fields = _fields(args)
-    # A field that is named twice is gone the second time.
+    # A field named twice is missing the second time.
     found = _found(value, fields)
     if value is not None and found:
         _remove(session, args[1], value, list(found))
     return array([bulk_or_nil(session.resp, found.pop(field, None)) for field in fields])
 
 
-@_of_fields(
+@_field_command(
     "hgetex",
     -5,
     "write fast",
@@ -323,21 +326,21 @@ def hgetdel(session: Session, args: list[bytes]) -> bytes:
     "RW access update",
 )
 def hgetex(session: Session, args: list[bytes]) -> bytes:
-    """Answer what is under fields: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field [field …]``."""
+    """Get fields and change their expiry: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field …``."""
     value = own(session, args[1], Hash)
     _, expiry, moment, fields = _ex_options(args, session.store.now_ms, sets=False)
     found = _found(value, dict.fromkeys(fields))
     check_repeats(session, fields, lambda field: len(found.get(field, b"")), writes=True)
     if value is not None and found and moment:
-        _end(session, args[1], value, list(found), moment)
+        _expire_fields(session, args[1], value, list(found), moment)
     elif value is not None and expiry == b"PERSIST":
         _persist(session, args[1], value, found)
-    # A field that expires at once is gone when it is named again.
+    # A field that expires immediately is missing if it is named again.
     take = found.pop if 0 < moment <= session.store.now_ms else found.get
     return array([bulk_or_nil(session.resp, take(field, None)) for field in fields])
 
 
-@_of_fields(
+@_field_command(
     "hsetex",
     -6,
     "write denyoom fast",
@@ -351,16 +354,16 @@ def hsetex(session: Session, args: list[bytes]) -> bytes:
     if value is None:
         value = Hash()
     fields = list(dict.fromkeys(pairs[::2]))
-    there = [field in value for field in fields]
-    if (condition == b"FNX" and any(there)) or (condition == b"FXX" and not all(there)):
+    exists = [field in value for field in fields]
+    if (condition == b"FNX" and any(exists)) or (condition == b"FXX" and not all(exists)):
         return ZERO
     if moment and moment <= session.store.now_ms:
         notify(session, "h", "hset", args[1])
         _remove(session, args[1], value, fields)
         return ONE
-    for field, text in zip(pairs[::2], pairs[1::2], strict=True):
+    for field, data in zip(pairs[::2], pairs[1::2], strict=True):
         # Look the method up for each field: a hash changes its class when it loses its last deadline.
-        (value.amend if expiry == b"KEEPTTL" else value.put)(field, text)
+        (value.amend if expiry == b"KEEPTTL" else value.put)(field, data)
     value = expiring(value) if moment else value
     for field in fields if moment else ():
         expire_at(value, field, moment)

@@ -1,4 +1,4 @@
-"""The hashes family."""
+"""Hash commands."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _command = partial(command, group="hash", keys=(1, 1, 1), since="2.0.0")
 
 
 def _fields(session: Session, key: bytes) -> Mapping[bytes, bytes]:
-    """Return a hash to be read; one that is missing is empty."""
+    """Return a hash for reading. A missing key yields an empty mapping."""
     return look_up(session, key, Hash) or _EMPTY
 
 
@@ -40,14 +40,14 @@ def _set(session: Session, args: list[bytes], name: str) -> int:
     value = own(session, args[1], Hash)
     if value is None:
         value = Hash()
-    new = sum([value.put(args[at], args[at + 1]) for at in range(2, len(args), 2)])
+    new = sum([value.put(args[i], args[i + 1]) for i in range(2, len(args), 2)])
     changed(session, args[1], value, "h", "hset", args)
     return new
 
 
 @_command("hset", -4, _WRITE, "Creates or modifies the value of a field in a hash.", access="RW update")
 def hset(session: Session, args: list[bytes]) -> bytes:
-    """Set fields; answer how many are new."""
+    """Set fields and reply with the number of new ones."""
     return integer(_set(session, args, "hset"))
 
 
@@ -85,7 +85,7 @@ def hmget(session: Session, args: list[bytes]) -> bytes:
 @_command("hgetall", 2, "readonly", "Returns all fields and values in a hash.")
 def hgetall(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
-    return mapping(session.resp, [(bulk(field), bulk(text)) for field, text in value.items()])
+    return mapping(session.resp, [(bulk(field), bulk(data)) for field, data in value.items()])
 
 
 @_command("hkeys", 2, "readonly", "Returns all fields in a hash.")
@@ -110,13 +110,13 @@ def hexists(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hstrlen", 3, _READ, "Returns the length of the value of a field.", since="3.2.0", access="RO")
 def hstrlen(session: Session, args: list[bytes]) -> bytes:
-    """Answer how long a value is, 0 where there is none."""
+    """Reply with the length of a field's value, or 0 if it is missing."""
     return integer(len(_fields(session, args[1]).get(args[2], b"")))
 
 
 @_command("hdel", -3, "write fast", "Deletes one or more fields and their values from a hash.", access="RW delete")
 def hdel(session: Session, args: list[bytes]) -> bytes:
-    """Remove fields; answer how many were there."""
+    """Delete fields and reply with the number deleted."""
     value = own(session, args[1], Hash)
     removed = 0 if value is None else sum([value.discard(field) for field in args[2:]])
     if removed:
@@ -126,11 +126,11 @@ def hdel(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hincrby", 4, _WRITE, "Increments the integer value of a field in a hash by a number.")
 def hincrby(session: Session, args: list[bytes]) -> bytes:
-    by = parse_int(args[3])
+    increment = parse_int(args[3])
     value = own(session, args[1], Hash)
     if value is None:
         value = Hash()
-    total = parse_int(value.get(args[2], b"0"), "hash value is not an integer") + by
+    total = parse_int(value.get(args[2], b"0"), "hash value is not an integer") + increment
     if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
     value.amend(args[2], b"%d" % total)
@@ -146,12 +146,12 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], Hash)
     if value is None:
         value = Hash()
-    held = value.get(args[2], b"0")
+    current = value.get(args[2], b"0")
     try:
-        parse_float(held)
+        parse_float(current)
     except CommandError:
         raise CommandError("ERR hash value is not a float") from None
-    total = add_floats(held, args[3])
+    total = add_floats(current, args[3])
     value.amend(args[2], total)
     changed(session, args[1], value, "h", "hincrbyfloat", args)
     return bulk(total)
@@ -159,13 +159,13 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
 
 @_command("hscan", -3, "readonly", "Iterates over fields and values of a hash.", since="2.8.0")
 def hscan(session: Session, args: list[bytes]) -> bytes:
-    """Answer the next cursor, some fields and, unless NOVALUES is given, their values."""
+    """Reply with the next cursor, a batch of fields and, unless NOVALUES is given, their values."""
     return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]), knows_novalues=True)
 
 
 @_command("hrandfield", -2, "readonly", "Returns one or more random fields from a hash.", since="6.2.0")
 def hrandfield(session: Session, args: list[bytes]) -> bytes:
-    """Answer fields by chance: ``HRANDFIELD key [count [WITHVALUES]]``."""
+    """Reply with random fields: ``HRANDFIELD key [count [WITHVALUES]]``."""
     if len(args) == 2:
         value = look_up(session, args[1], Hash)
         return nil(session.resp) if value is None else bulk(session.server.rng.choice(value.fields))
@@ -189,5 +189,5 @@ def hrandfield(session: Session, args: list[bytes]) -> bytes:
     if not with_values:
         return bulks(chosen)
     if session.resp == 2:
-        return bulks([text for field in chosen for text in (field, value[field])])
+        return bulks([data for field in chosen for data in (field, value[field])])
     return array([bulks([field, value[field]]) for field in chosen])

@@ -1,7 +1,7 @@
-"""HyperLogLogs, as Redis keeps them in strings: how many different texts there were, within about one in a hundred.
+"""HyperLogLog in Redis' string format. Estimates the number of distinct elements with an error of about 1%.
 
-A text's hash chooses one of 16,384 registers, which holds the longest run of zeros that was seen. Registers have 6 bits each
-(*dense*), or lie in runs of equal ones (*sparse*) for as long as that is shorter.
+An element's hash selects one of 16,384 registers, which stores the longest run of zeros seen. Registers use 6 bits each (*dense*),
+or run-length encoding (*sparse*) while that is shorter.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _DENSE, _SPARSE = 0, 1
 _DENSE_BYTES: Final = _HEAD_BYTES + REGISTERS_COUNT * 6 // 8
 _SPARSE_HIGHEST: Final = 32
 _STALE: Final = bytes(7) + b"\x80"
-"""In the place of the number that was counted last: it holds no more."""
+"""The cached cardinality field, marked as invalid."""
 
 _ALPHA: Final = 0.721347520444481703680
 _MASK: Final = (1 << 64) - 1
@@ -37,55 +37,55 @@ _RUNS: Final = re.compile(rb"(.)\1*", re.DOTALL)
 EMPTY: Final = _HEAD + bytes((_SPARSE, 0, 0, 0)) + bytes(8) + b"\x7f\xff"
 
 
-def _hash(text: bytes) -> int:
+def _hash(element: bytes) -> int:
     """Return MurmurHash64A."""
-    whole = len(text) & ~7
-    found = _SEED ^ len(text) * _MULTIPLIER & _MASK
-    for at in range(0, whole, 8):
-        part = int.from_bytes(text[at : at + 8], "little") * _MULTIPLIER & _MASK
+    aligned = len(element) & ~7
+    found = _SEED ^ len(element) * _MULTIPLIER & _MASK
+    for pos in range(0, aligned, 8):
+        part = int.from_bytes(element[pos : pos + 8], "little") * _MULTIPLIER & _MASK
         part = (part ^ part >> 47) * _MULTIPLIER & _MASK
         found = (found ^ part) * _MULTIPLIER & _MASK
-    if len(text) > whole:
-        found = (found ^ int.from_bytes(text[whole:], "little")) * _MULTIPLIER & _MASK
+    if len(element) > aligned:
+        found = (found ^ int.from_bytes(element[aligned:], "little")) * _MULTIPLIER & _MASK
     found = (found ^ found >> 47) * _MULTIPLIER & _MASK
     return found ^ found >> 47
 
 
-def place_of(text: bytes) -> tuple[int, int]:
-    """Return which register a text counts in, and what that must hold at least."""
-    hashed = _hash(text)
+def place_of(element: bytes) -> tuple[int, int]:
+    """Return an element's register index and its minimum register value."""
+    hashed = _hash(element)
     run = hashed >> 14 | 1 << _RUN_BITS
     return hashed & REGISTERS_COUNT - 1, (run & -run).bit_length()
 
 
 def check(value: bytes) -> None:
-    """Raise CommandError for a string that is no HyperLogLog."""
+    """Raise CommandError if a string is not a HyperLogLog."""
     if len(value) < _HEAD_BYTES or value[:4] != _HEAD or value[4] > _SPARSE or (value[4] == _DENSE and len(value) != _DENSE_BYTES):
         raise CommandError(_NO_HLL)
 
 
 def is_dense(value: bytes) -> bool:
-    """Say whether registers have 6 bits each."""
+    """Return True for the dense encoding."""
     return value[4] == _DENSE
 
 
 def registers_of(value: bytes) -> bytes:
-    """Return a byte for each register. Raises CommandError where the string is damaged."""
+    """Unpack the registers to one byte each. Raises CommandError if the string is corrupt."""
     if is_dense(value):
-        # The first register has the lowest bits: backwards, these are the digits of base 64.
+        # The first register is in the lowest bits, so the reversed bytes decode as base64 digits.
         return b64encode(value[: _HEAD_BYTES - 1 : -1]).translate(_TO_NUMBERS)[::-1]
     parts: list[bytes] = []
-    at = _HEAD_BYTES
-    while at < len(value):
-        code = value[at]
-        at += 1
+    pos = _HEAD_BYTES
+    while pos < len(value):
+        code = value[pos]
+        pos += 1
         if code & 0x80:
             parts.append(bytes(((code >> 2 & 31) + 1,)) * ((code & 3) + 1))
         elif code & 0x40:
-            if at == len(value):
+            if pos == len(value):
                 raise CommandError(_INVALID)
-            parts.append(bytes(((code & 63) << 8 | value[at]) + 1))
-            at += 1
+            parts.append(bytes(((code & 63) << 8 | value[pos]) + 1))
+            pos += 1
         else:
             parts.append(bytes((code & 63) + 1))
     registers = b"".join(parts)
@@ -95,7 +95,7 @@ def registers_of(value: bytes) -> bytes:
 
 
 def _sparse(registers: bytes | bytearray) -> bytes | None:
-    """Return registers as runs, None where one holds more than a run can."""
+    """Run-length encode the registers. Returns None if a register is too large for the sparse encoding."""
     if max(registers) > _SPARSE_HIGHEST:
         return None
     parts = bytearray()
@@ -105,14 +105,14 @@ def _sparse(registers: bytes | bytearray) -> bytes | None:
             parts += bytes((count - 1,)) if count <= 64 else (0x4000 | count - 1).to_bytes(2, "big")
             continue
         while count:
-            some = min(count, 4)
-            parts.append(0x80 | number - 1 << 2 | some - 1)
-            count -= some
+            run_length = min(count, 4)
+            parts.append(0x80 | number - 1 << 2 | run_length - 1)
+            count -= run_length
     return bytes(parts)
 
 
 def built(registers: bytes | bytearray, sparse_max: int, *, dense: bool) -> bytes:
-    """Return a HyperLogLog. A sparse one takes ``sparse_max`` bytes at most; a ``dense`` one never gets sparse again."""
+    """Encode registers. The result is sparse if it fits ``sparse_max`` bytes, unless ``dense`` is set."""
     runs = None if dense else _sparse(registers)
     if runs is not None and len(runs) + _HEAD_BYTES <= sparse_max:
         return _HEAD + bytes((_SPARSE, 0, 0, 0)) + _STALE + runs
@@ -120,7 +120,7 @@ def built(registers: bytes | bytearray, sparse_max: int, *, dense: bool) -> byte
 
 
 def counted(registers: bytes | bytearray) -> int:
-    """Return about how many different texts there were."""
+    """Estimate the cardinality."""
     total = float(REGISTERS_COUNT)
     counts = [registers.count(number) for number in range(_RUN_BITS + 2)]
     z = total * _tau((total - counts[_RUN_BITS + 1]) / total)

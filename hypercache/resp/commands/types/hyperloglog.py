@@ -1,4 +1,4 @@
-"""The HyperLogLog family."""
+"""HyperLogLog commands."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 _SELF_TEST_COUNT: Final = 5000
 _COUNTED_MAX_COUNT: Final = 256
-"""Of so many values the number is remembered: to count takes a hundred times as long as to look it up."""
+"""Size of the cardinality cache. An estimate takes 100 times as long as a cache lookup."""
 
 _ERROR: Final = 0.0081
-"""The standard error with so many registers."""
+"""The standard error for this number of registers."""
 
 
 _command = partial(command, group="hyperloglog", since="2.8.9")
@@ -29,31 +29,31 @@ _command = partial(command, group="hyperloglog", since="2.8.9")
 
 @_command("pfadd", -2, "write denyoom fast", "Adds elements to a HyperLogLog key.", keys=(1, 1, 1), access="RW insert")
 def pfadd(session: Session, args: list[bytes]) -> bytes:
-    """Count elements; answer whether that has changed anything."""
+    """Add elements. Replies with 1 if the HyperLogLog changed."""
     key = args[1]
     value = session.store.get(key)
     if type(value) is not bytes:
         missing_string(value)
-    held = hll.EMPTY if value is None else value
-    hll.check(held)
-    registers = bytearray(hll.registers_of(held))
+    current = hll.EMPTY if value is None else value
+    hll.check(current)
+    registers = bytearray(hll.registers_of(current))
     updated = value is None
     for element in args[2:]:
-        place, run = hll.place_of(element)
-        if registers[place] < run:
-            registers[place] = run
+        index, run = hll.place_of(element)
+        if registers[index] < run:
+            registers[index] = run
             updated = True
     if not updated:
         return ZERO
-    by = args if value is not None else None
-    most = session.server.packing.hll_sparse_max_bytes
-    session.store.replace(key, hll.built(registers, most, dense=hll.is_dense(held)), by)
+    delta = args if value is not None else None
+    sparse_max = session.server.packing.hll_sparse_max_bytes
+    session.store.replace(key, hll.built(registers, sparse_max, dense=hll.is_dense(current)), delta)
     notify(session, "$", "pfadd", key)
     return ONE
 
 
 def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
-    """Return the registers of several together, and whether one of them is dense."""
+    """Return the merged registers of several keys, and whether any of them is dense."""
     merged, dense = bytes(hll.REGISTERS_COUNT), False
     for key in keys:
         value = read(session, key)
@@ -74,15 +74,15 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
     access="RW access",
 )
 def pfcount(session: Session, args: list[bytes]) -> bytes:
-    """Answer about how many different elements were counted, under all keys together."""
+    """Reply with the estimated cardinality of the union of the keys."""
     if len(args) > 2:
         return integer(hll.counted(_merged(session, args[1:])[0]))
     value = read(session, args[1])
-    return ZERO if value is None else integer(_counted(value))
+    return ZERO if value is None else integer(_cached_estimate(value))
 
 
 @lru_cache(maxsize=_COUNTED_MAX_COUNT)
-def _counted(value: bytes) -> int:
+def _cached_estimate(value: bytes) -> int:
     hll.check(value)
     return hll.counted(hll.registers_of(value))
 
@@ -96,7 +96,7 @@ def _counted(value: bytes) -> int:
     access="RW access insert, RO access",
 )
 def pfmerge(session: Session, args: list[bytes]) -> bytes:
-    """Put together what was counted under several keys, the first included."""
+    """Merge all keys, including the destination, into the destination."""
     registers, dense = _merged(session, args[1:])
     session.store.replace(args[1], hll.built(registers, session.server.packing.hll_sparse_max_bytes, dense=dense))
     notify(session, "$", "pfadd", args[1])
@@ -105,11 +105,11 @@ def pfmerge(session: Session, args: list[bytes]) -> bytes:
 
 @_command("pfselftest", 1, "admin", "Tests the HyperLogLog implementation.")
 def pfselftest(session: Session, args: list[bytes]) -> bytes:
-    """Answer OK where some thousand different elements are counted within three errors of what is to be expected."""
+    """Reply with OK if the estimate for a few thousand elements is within 3 standard errors."""
     registers = bytearray(hll.REGISTERS_COUNT)
     for number in range(_SELF_TEST_COUNT):
-        place, run = hll.place_of(b"%d" % number)
-        registers[place] = max(registers[place], run)
+        index, run = hll.place_of(b"%d" % number)
+        registers[index] = max(registers[index], run)
     packed = hll.built(registers, 0, dense=True)
     if hll.registers_of(packed) != registers or abs(hll.counted(registers) / _SELF_TEST_COUNT - 1) > 3 * _ERROR:
         raise CommandError("ERR the HyperLogLog of this node does not count as it should")
@@ -125,7 +125,7 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
     access="RW access",
 )
 def pfdebug(session: Session, args: list[bytes]) -> bytes:
-    """Answer what tests ask for: ``PFDEBUG GETREG|ENCODING|TODENSE key``."""
+    """Inspect or convert the encoding, for tests: ``PFDEBUG GETREG|ENCODING|TODENSE key``."""
     value = read(session, args[2])
     if value is None:
         raise CommandError("ERR The specified key does not exist")

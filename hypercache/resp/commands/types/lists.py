@@ -1,4 +1,4 @@
-"""The lists family."""
+"""List commands."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _KEY: Final = (1, 1, 1)
 _WRITE: Final = "write denyoom fast"
 _NOT_POSITIVE: Final = "value is out of range, must be positive"
 _TIMEOUT_MAX_SECONDS: Final = 10.0**9
-"""What is longer lasts for ever as far as anybody will know: some thirty years."""
+"""Longer timeouts are clamped to this, about 30 years."""
 
 
 _command = partial(command, group="list", keys=_KEY)
 
 
 def parse_timeout(argument: bytes) -> float:
-    """Return for how many seconds a blocking command waits; 0 for ever. Raises CommandError where that is no such number."""
+    """Parse a blocking command's timeout in seconds; 0 means forever. Raises CommandError if it is invalid."""
     try:
         number = parse_float(argument)
     except CommandError:
@@ -43,34 +43,34 @@ def parse_timeout(argument: bytes) -> float:
     return min(milliseconds / 1000, _TIMEOUT_MAX_SECONDS)
 
 
-def waits(kind: str, place: int) -> Blocks:
-    """Return how a command waits whose timeout stands at a place of its arguments."""
+def waits(kind: str, index: int) -> Blocks:
+    """Return the `Blocks` declaration for a command whose timeout is at the given argument index."""
 
     def seconds(request: Sequence[bytes]) -> float | None:
         try:
-            return parse_timeout(request[place])
+            return parse_timeout(request[index])
         except CommandError:
             return None
 
     return Blocks(kind, seconds)
 
 
-def counted_keys(place: int) -> Callable[[Sequence[bytes]], Sequence[int]]:
-    """Return what finds the keys of a command whose number stands before them, at a place of its arguments."""
+def counted_keys(index: int) -> Callable[[Sequence[bytes]], Sequence[int]]:
+    """Return a key finder for a command that has ``numkeys key …`` at the given argument index."""
 
     def find(request: Sequence[bytes]) -> Sequence[int]:
-        if len(request) <= place or not request[place].isdigit() or int(request[place]) > len(request) - place - 1:
+        if len(request) <= index or not request[index].isdigit() or int(request[index]) > len(request) - index - 1:
             return ()
-        return range(place + 1, place + 1 + int(request[place]))
+        return range(index + 1, index + 1 + int(request[index]))
 
     return find
 
 
-# One list
+# Single-list commands
 
 
 def _bounds(first: int, last: int, length: int) -> tuple[int, int]:
-    """Return a range, inclusive and perhaps counted from the end, as a slice's bounds; empty where it holds nothing."""
+    """Convert an inclusive range, possibly with negative indexes, to slice bounds."""
     first = max(0, first + length) if first < 0 else first
     last = min(last + length if last < 0 else last, length - 1)
     return (0, 0) if first > last else (first, last + 1)
@@ -102,22 +102,22 @@ def rpush(session: Session, args: list[bytes]) -> bytes:
     "lpushx", -3, _WRITE, "Prepends one or more elements to a list only when the list exists.", since="2.2.0", access="RW insert"
 )
 def lpushx(session: Session, args: list[bytes]) -> bytes:
-    """Add elements at the head of a list that is there."""
+    """Prepend elements to an existing list."""
     return _push(session, args, left=True, only_there=True)
 
 
 @_command("rpushx", -3, _WRITE, "Appends elements to a list only when the list exists.", since="2.2.0", access="RW insert")
 def rpushx(session: Session, args: list[bytes]) -> bytes:
-    """Add elements at the tail of a list that is there."""
+    """Append elements to an existing list."""
     return _push(session, args, left=False, only_there=True)
 
 
-def _taken(session: Session, key: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
-    """Take elements from a list that is there, and give it back."""
-    taken = value.take(count, left=left)
+def _pop_from(session: Session, key: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
+    """Pop elements from an existing list and record the change."""
+    popped = value.take(count, left=left)
     name = "lpop" if left else "rpop"
-    changed(session, key, value, "l", name, [name.encode(), key, b"%d" % len(taken)])
-    return taken
+    changed(session, key, value, "l", name, [name.encode(), key, b"%d" % len(popped)])
+    return popped
 
 
 def _pop(session: Session, args: list[bytes], *, left: bool) -> bytes:
@@ -129,12 +129,12 @@ def _pop(session: Session, args: list[bytes], *, left: bool) -> bytes:
         return nil(session.resp) if count is None else null_array(session.resp)
     if count == 0:
         return EMPTY_ARRAY
-    taken = _taken(session, args[1], value, count or 1, left=left)
-    return bulk(taken[0]) if count is None else bulks(taken)
+    popped = _pop_from(session, args[1], value, count or 1, left=left)
+    return bulk(popped[0]) if count is None else bulks(popped)
 
 
 def positive(argument: bytes, refusal: str = _NOT_POSITIVE) -> int:
-    """Return a number that is not below 0. Raises CommandError where it is none."""
+    """Parse a non-negative integer. Raises CommandError otherwise."""
     number = parse_int(argument, refusal)
     if number < 0:
         raise CommandError(f"ERR {refusal}")
@@ -158,12 +158,12 @@ def llen(session: Session, args: list[bytes]) -> bytes:
 
 @_command("lindex", 3, "readonly", "Returns an element from a list by its index.")
 def lindex(session: Session, args: list[bytes]) -> bytes:
-    """Answer one element, counted from the head or, below 0, from the tail."""
+    """Reply with one element. A negative index counts from the tail."""
     value = look_up(session, args[1], List)
     if value is None:
         return nil(session.resp)
-    place = parse_int(args[2])
-    return bulk(value[place]) if -len(value) <= place < len(value) else nil(session.resp)
+    index = parse_int(args[2])
+    return bulk(value[index]) if -len(value) <= index < len(value) else nil(session.resp)
 
 
 @_command("lrange", 4, "readonly", "Returns a range of elements from a list.")
@@ -178,10 +178,10 @@ def lset(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], List)
     if value is None:
         raise CommandError("ERR no such key")
-    place = parse_int(args[2])
-    if not -len(value) <= place < len(value):
+    index = parse_int(args[2])
+    if not -len(value) <= index < len(value):
         raise CommandError("ERR index out of range")
-    value.set(place, args[3])
+    value.set(index, args[3])
     changed(session, args[1], value, "l", "lset", args)
     return OK
 
@@ -231,14 +231,14 @@ def ltrim(session: Session, args: list[bytes]) -> bytes:
 
 @_command("lpos", -3, "readonly", "Returns the index of matching elements in a list.", since="6.0.6")
 def lpos(session: Session, args: list[bytes]) -> bytes:
-    """Answer where elements stand that equal one: ``LPOS key element [RANK rank] [COUNT count] [MAXLEN length]``."""
-    rank, count, most = 1, None, 0
-    for at in range(3, len(args), 2):
-        option = args[at].upper()
-        if at + 1 == len(args) or option not in (b"RANK", b"COUNT", b"MAXLEN"):
+    """Reply with the indexes of matching elements: ``LPOS key element [RANK rank] [COUNT count] [MAXLEN length]``."""
+    rank, count, max_length = 1, None, 0
+    for i in range(3, len(args), 2):
+        option = args[i].upper()
+        if i + 1 == len(args) or option not in (b"RANK", b"COUNT", b"MAXLEN"):
             raise CommandError(SYNTAX_ERROR)
         if option == b"RANK":
-            rank = parse_int(args[at + 1])
+            rank = parse_int(args[i + 1])
             if not rank:
                 raise CommandError(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
@@ -247,26 +247,26 @@ def lpos(session: Session, args: list[bytes]) -> bytes:
             if rank < -INT64_MAX:
                 raise CommandError("ERR value is out of range")
         elif option == b"COUNT":
-            count = positive(args[at + 1], "COUNT can't be negative")
+            count = positive(args[i + 1], "COUNT can't be negative")
         else:
-            most = positive(args[at + 1], "MAXLEN can't be negative")
+            max_length = positive(args[i + 1], "MAXLEN can't be negative")
     value = look_up(session, args[1], List) or ()
-    found = _places(value, args[2], abs(rank), 1 if count is None else count, most, backwards=rank < 0)
+    found = _places(value, args[2], abs(rank), 1 if count is None else count, max_length, backwards=rank < 0)
     if count is not None:
-        return array([integer(place) for place in found])
+        return array([integer(index) for index in found])
     return integer(found[0]) if found else nil(session.resp)
 
 
-def _places(value: Sequence[bytes], element: bytes, rank: int, count: int, most: int, *, backwards: bool) -> list[int]:
+def _places(value: Sequence[bytes], element: bytes, rank: int, count: int, max_length: int, *, backwards: bool) -> list[int]:
     length = len(value)
-    looked = islice(reversed(value) if backwards else iter(value), most or None)
-    matches = (place for place, each in enumerate(looked) if each == element)
-    # Their sum may be more than a place can be.
+    scanned = islice(reversed(value) if backwards else iter(value), max_length or None)
+    matches = (index for index, each in enumerate(scanned) if each == element)
+    # Two islice calls, because rank + count may exceed the maximum index.
     chosen: Iterable[int] = islice(islice(matches, rank - 1, None), count or None)
-    return [length - 1 - place if backwards else place for place in chosen]
+    return [length - 1 - index if backwards else index for index in chosen]
 
 
-# From one list to another
+# Moves between lists
 
 
 def _is_left(argument: bytes) -> bool:
@@ -287,7 +287,7 @@ def _move(session: Session, source: bytes, target: bytes, *, from_left: bool, to
         sides = b"LEFT" if from_left else b"RIGHT", b"LEFT" if to_left else b"RIGHT"
         changed(session, source, value, "l", "lpush" if to_left else "rpush", [b"lmove", source, source, *sides])
         return bulk(element)
-    _taken(session, source, value, 1, left=from_left)
+    _pop_from(session, source, value, 1, left=from_left)
     if other is None:
         other = List()
     name = "lpush" if to_left else "rpush"
@@ -296,20 +296,20 @@ def _move(session: Session, source: bytes, target: bytes, *, from_left: bool, to
     return bulk(element)
 
 
-def _moving(
+def _move_command(
     name: str, arity: int, flags: str, summary: str, since: str, blocks: Blocks | None = None
 ) -> Callable[[CommandFunction], Command]:
     access = "RW access delete, RW insert"
     return command(name, arity, flags, summary, keys=(1, 2, 1), group="list", since=since, access=access, blocks=blocks)
 
 
-@_moving("lmove", 5, "write denyoom", "Returns an element after popping it from one list and pushing it to another.", "6.2.0")
+@_move_command("lmove", 5, "write denyoom", "Returns an element after popping it from one list and pushing it to another.", "6.2.0")
 def lmove(session: Session, args: list[bytes]) -> bytes:
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
     return _move(session, args[1], args[2], from_left=from_left, to_left=to_left)
 
 
-@_moving(
+@_move_command(
     "rpoplpush", 3, "write denyoom", "Returns the last element of a list after removing and pushing it to another list.", "1.2.0"
 )
 def rpoplpush(session: Session, args: list[bytes]) -> bytes:
@@ -317,7 +317,7 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     return _move(session, args[1], args[2], from_left=False, to_left=True)
 
 
-@_moving(
+@_move_command(
     "blmove",
     6,
     "write denyoom noscript blocking",
@@ -326,13 +326,13 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     waits("list", 5),
 )
 def blmove(session: Session, args: list[bytes]) -> bytes:
-    """Do as LMOVE; the client's door waits."""
+    """LMOVE with a timeout. The engine does the blocking."""
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
     parse_timeout(args[5])
     return _move(session, args[1], args[2], from_left=from_left, to_left=to_left)
 
 
-@_moving(
+@_move_command(
     "brpoplpush",
     4,
     "write denyoom noscript blocking",
@@ -341,20 +341,20 @@ def blmove(session: Session, args: list[bytes]) -> bytes:
     waits("list", 3),
 )
 def brpoplpush(session: Session, args: list[bytes]) -> bytes:
-    """Do as RPOPLPUSH; the client's door waits."""
+    """RPOPLPUSH with a timeout. The engine does the blocking."""
     parse_timeout(args[3])
     return _move(session, args[1], args[2], from_left=False, to_left=True)
 
 
-# From the first list that has something
+# Pops from the first non-empty list
 
 
 def _pop_first(session: Session, keys: Sequence[bytes], count: int | None, *, left: bool) -> bytes:
     for key in keys:
         value = own(session, key, List)
         if value is not None:
-            taken = _taken(session, key, value, count or 1, left=left)
-            return array([bulk(key), bulk(taken[0]) if count is None else bulks(taken)])
+            popped = _pop_from(session, key, value, count or 1, left=left)
+            return array([bulk(key), bulk(popped[0]) if count is None else bulks(popped)])
     return null_array(session.resp)
 
 
@@ -374,41 +374,41 @@ def _blocking_pop(name: str, summary: str) -> Callable[[CommandFunction], Comman
 
 @_blocking_pop("blpop", "Removes and returns the first element in a list.")
 def blpop(session: Session, args: list[bytes]) -> bytes:
-    """Take an element from the head of the first list that has one; the client's door waits."""
+    """Pop the head of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
     return _pop_first(session, args[1:-1], None, left=True)
 
 
 @_blocking_pop("brpop", "Removes and returns the last element in a list.")
 def brpop(session: Session, args: list[bytes]) -> bytes:
-    """Take an element from the tail of the first list that has one; the client's door waits."""
+    """Pop the tail of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
     return _pop_first(session, args[1:-1], None, left=False)
 
 
-def first_of_several(args: list[bytes], place: int, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bytes, int]:
-    """Read ``numkeys key … end [COUNT count]``, of which the number stands at a place; return keys, end and count."""
+def first_of_several(args: list[bytes], index: int, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bytes, int]:
+    """Parse ``numkeys key … end [COUNT count]`` from the given argument index. Return the keys, the end and the count."""
     try:
-        number = parse_int(args[place])
+        number = parse_int(args[index])
     except CommandError:
         number = 0
     if number <= 0:
         raise CommandError("ERR numkeys should be greater than 0")
-    at = place + number + 1
-    if at >= len(args) or args[at].upper() not in ends:
+    i = index + number + 1
+    if i >= len(args) or args[i].upper() not in ends:
         raise CommandError(SYNTAX_ERROR)
-    count, rest = 1, args[at + 1 :]
+    count, rest = 1, args[i + 1 :]
     if rest:
         if len(rest) != 2 or rest[0].upper() != b"COUNT":
             raise CommandError(SYNTAX_ERROR)
         count = positive(rest[1], "count should be greater than 0")
         if not count:
             raise CommandError("ERR count should be greater than 0")
-    return args[place + 1 : at], args[at].upper(), count
+    return args[index + 1 : i], args[i].upper(), count
 
 
-def _mpop(session: Session, args: list[bytes], place: int) -> bytes:
-    keys, end, count = first_of_several(args, place, (b"LEFT", b"RIGHT"))
+def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
+    keys, end, count = first_of_several(args, index, (b"LEFT", b"RIGHT"))
     return _pop_first(session, keys, count, left=end == b"LEFT")
 
 
@@ -438,6 +438,6 @@ def lmpop(session: Session, args: list[bytes]) -> bytes:
     blocks=waits("list", 1),
 )
 def blmpop(session: Session, args: list[bytes]) -> bytes:
-    """Do as LMPOP; the client's door waits."""
+    """LMPOP with a timeout. The engine does the blocking."""
     parse_timeout(args[1])
     return _mpop(session, args, 2)

@@ -1,4 +1,4 @@
-"""What HSCAN, SSCAN and ZSCAN have in common: one value, scanned."""
+"""Shared implementation of HSCAN, SSCAN and ZSCAN."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from hypercache.values.members import Members
 
 _SMALL_COUNT: Final = 128
-"""A value of no more members is answered whole, as Redis does with those that it packs."""
+"""A collection up to this size is returned in one reply, as Redis does for its packed encodings."""
 
-_UNSAID: Final = (10, Glob(b"*"), False)
-"""How many members, and which, where nobody says so."""
+_DEFAULTS: Final = (10, Glob(b"*"), False)
+"""Default count, pattern and NOVALUES flag."""
 
 _Value = TypeVar("_Value")
 
@@ -34,7 +34,7 @@ def scan(
     *,
     knows_novalues: bool = False,
 ) -> bytes:
-    """Answer the next cursor and some members: ``… key cursor [MATCH pattern] [COUNT count]``. ``shown`` encodes a member."""
+    """Run ``… key cursor [MATCH pattern] [COUNT count]``. ``expand`` returns the reply elements for one member."""
     cursor = parse_cursor(args[2])
     value = look_up(session, args[1], kind)
     if value is None:
@@ -44,12 +44,14 @@ def scan(
     cursor, found = members.scan(cursor, max(count, _SMALL_COUNT) if len(members) <= _SMALL_COUNT else count)
     if not pattern.matches_all:
         found = list(filter(pattern.matches, found))
-    return array([bulk(b"%d" % cursor), bulks(found if members_only else [text for each in found for text in shown(value, each)])])
+    return array(
+        [bulk(b"%d" % cursor), bulks(found if members_only else [element for each in found for element in shown(value, each)])]
+    )
 
 
 def _options(args: list[bytes], *, knows_novalues: bool) -> tuple[int, Glob, bool]:
     if len(args) == 3:
-        return _UNSAID
+        return _DEFAULTS
     count, pattern, members_only = 10, b"*", False
     words = iter(args[3:])
     for name in map(bytes.upper, words):

@@ -1,4 +1,4 @@
-"""Scores and ranges of sorted sets, as Redis reads and writes them."""
+"""Parsing and formatting of sorted set scores and ranges, compatible with Redis."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NUMBER: Final = re.compile(rb"[+-]?(inf(?:inity)?|0x[0-9a-f.]+(?:p[+-]?\d+)?|(?
 
 
 def parse_double(argument: bytes, refusal: str = _NOT_A_FLOAT) -> float:
-    """Return a number as strtod reads it. Raises CommandError, ``ERR `` and ``refusal``, where it is none, or one out of range."""
+    """Parse a number as strtod does. Raises CommandError with the text ``refusal`` if it is invalid or out of range."""
     match = _NUMBER.fullmatch(argument)
     number = _value_of(argument) if match is not None else None
     if match is None or number is None or (abs(number) == inf and match[1][:1].lower() != b"i"):
@@ -40,13 +40,13 @@ def _value_of(text: bytes) -> float | None:
 
 
 class Range(msgspec.Struct, frozen=True):
-    """The members from one place of the order to another, which may be empty. ``begin`` and ``end`` are those of a slice."""
+    """A possibly empty half-open range of ranks."""
 
     begin: int
     end: int
 
     def of(self, value: SortedSet, *, reverse: bool = False, skipped: int = 0, count: int = -1) -> list[tuple[float, bytes]]:
-        """Return score and member of each, after so many that are skipped, so many at most; below 0: all."""
+        """Return the (score, member) pairs, after an offset and up to ``count``. A negative count means all."""
         if skipped < 0:
             return []
         if reverse:
@@ -60,7 +60,7 @@ class Range(msgspec.Struct, frozen=True):
 
 
 def by_rank(first: bytes, last: bytes, value: SortedSet | None) -> Range:
-    """Return a range by places, inclusive and perhaps counted from the end. Raises CommandError where they are no integers."""
+    """Parse an inclusive rank range; negative ranks count from the end. Raises CommandError for non-integers."""
     begin, end, length = parse_int(first), parse_int(last), len(value or ())
     begin = max(0, begin + length) if begin < 0 else begin
     end = min(end + length if end < 0 else end, length - 1) + 1
@@ -68,7 +68,7 @@ def by_rank(first: bytes, last: bytes, value: SortedSet | None) -> Range:
 
 
 def by_score(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
-    """Return a range by scores; ``(`` before one leaves it out. Raises CommandError where they are no numbers."""
+    """Parse a score range; a leading ``(`` excludes an end. Raises CommandError for invalid numbers."""
     bounds = [(each[:1] == b"(", _bound(each.removeprefix(b"("))) for each in (lowest, highest)]
     if value is None:
         return Range(0, 0)
@@ -78,7 +78,7 @@ def by_score(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
 
 
 def _bound(text: bytes) -> float:
-    # As strtod does it: spaces before it are passed over, and no text is 0.
+    # As in strtod, leading spaces are skipped and an empty string is 0.
     number = parse_double(text.lstrip() or b"0", "min or max is not a float") if text == text.rstrip() or not text.strip() else None
     if number is None or isnan(number):
         raise CommandError("ERR min or max is not a float")
@@ -86,7 +86,7 @@ def _bound(text: bytes) -> float:
 
 
 def by_text(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
-    """Return a range by the members' texts: ``[a``, ``(a``, ``-``, ``+``. Raises CommandError where they are no such bounds."""
+    """Parse a lexicographical range: ``[a``, ``(a``, ``-``, ``+``. Raises CommandError if it is invalid."""
     for each in (lowest, highest):
         if each[:1] not in (b"[", b"(") and each not in (b"-", b"+"):
             raise CommandError("ERR min or max not valid string range item")
@@ -98,7 +98,7 @@ def by_text(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
 
 
 def pairs_reply(resp: int, pairs: Pairs, *, with_scores: bool, nested: bool | None = None) -> bytes:
-    """Return members, with scores if wanted. ``nested`` puts each pair in an array; None leaves that to the protocol version."""
+    """Encode members, optionally with scores. ``nested`` wraps each pair in an array; None does so for RESP3 only."""
     if not with_scores:
         return bulks([member for _, member in pairs])
     if (resp > 2) if nested is None else nested:

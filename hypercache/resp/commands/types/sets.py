@@ -1,4 +1,4 @@
-"""The sets family."""
+"""Set commands."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1))
 
 @_command("sadd", -3, "write denyoom fast", "Adds one or more members to a set.", access="RW insert")
 def sadd(session: Session, args: list[bytes]) -> bytes:
-    """Add members; answer how many are new."""
+    """Add members and reply with the number of new ones."""
     value = own(session, args[1], Set)
     if value is None:
         value = Set()
@@ -43,7 +43,7 @@ def sadd(session: Session, args: list[bytes]) -> bytes:
 
 @_command("srem", -3, "write fast", "Removes one or more members from a set.", access="RW delete")
 def srem(session: Session, args: list[bytes]) -> bytes:
-    """Remove members; answer how many were there."""
+    """Remove members and reply with the number removed."""
     value = own(session, args[1], Set)
     removed = 0 if value is None else sum([value.discard(member) for member in args[2:]])
     if removed:
@@ -84,7 +84,7 @@ def sscan(session: Session, args: list[bytes]) -> bytes:
 
 @_command("srandmember", -2, "readonly", "Returns one or more random members from a set.")
 def srandmember(session: Session, args: list[bytes]) -> bytes:
-    """Answer members by chance: ``SRANDMEMBER key [count]``."""
+    """Reply with random members: ``SRANDMEMBER key [count]``."""
     if len(args) > 3:
         raise CommandError(SYNTAX_ERROR)
     if len(args) == 2:
@@ -103,19 +103,19 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
 
 @_command("spop", -2, "write fast", "Returns one or more random members from a set after removing them.", access="RW access delete")
 def spop(session: Session, args: list[bytes]) -> bytes:
-    """Take members by chance: ``SPOP key [count]``."""
+    """Pop random members: ``SPOP key [count]``."""
     if len(args) > 3:
         raise CommandError(SYNTAX_ERROR)
     count = positive(args[2]) if len(args) == 3 else None
     value = own(session, args[1], Set)
     if value is None:
         return nil(session.resp) if count is None else _set_reply(session, [])
-    taken = drawn(session.server.rng, value, 1 if count is None else count)
-    for member in taken:
+    popped = drawn(session.server.rng, value, 1 if count is None else count)
+    for member in popped:
         value.discard(member)
-    if taken:
-        changed(session, args[1], value, "s", "spop", [b"srem", args[1], *taken])
-    return bulk(taken[0]) if count is None else _set_reply(session, taken)
+    if popped:
+        changed(session, args[1], value, "s", "spop", [b"srem", args[1], *popped])
+    return bulk(popped[0]) if count is None else _set_reply(session, popped)
 
 
 @_command("smove", 4, "write fast", "Moves a member from one set to another.", keys=(1, 2, 1), access="RW access delete, RW insert")
@@ -138,16 +138,16 @@ def smove(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-# Of several sets
+# Multi-set commands
 
 
-def _found(session: Session, keys: Sequence[bytes]) -> list[Set | None]:
-    """Return the sets under keys: of each it is known that it is one before any is used."""
+def _look_up_sets(session: Session, keys: Sequence[bytes]) -> list[Set | None]:
+    """Look up all sets first, so that every key's type is checked before any set is used."""
     return [look_up(session, key, Set) for key in keys]
 
 
-def _intersection(session: Session, keys: Sequence[bytes], most: int = 0) -> list[bytes]:
-    values = _found(session, keys)
+def _intersection(session: Session, keys: Sequence[bytes], limit: int = 0) -> list[bytes]:
+    values = _look_up_sets(session, keys)
     sets = [value for value in values if value is not None]
     if len(sets) < len(values):
         return []
@@ -157,29 +157,29 @@ def _intersection(session: Session, keys: Sequence[bytes], most: int = 0) -> lis
     for member in smallest.shown(session.server.packing):
         if all(member in each for each in others):
             common.append(member)
-            if len(common) == most:
+            if len(common) == limit:
                 break
     return common
 
 
 def _union(session: Session, keys: Sequence[bytes]) -> list[bytes]:
-    return list(dict.fromkeys(member for value in _found(session, keys) for member in value or ()))
+    return list(dict.fromkeys(member for value in _look_up_sets(session, keys) for member in value or ()))
 
 
 def _difference(session: Session, keys: Sequence[bytes]) -> list[bytes]:
-    first, *others = _found(session, keys)
+    first, *others = _look_up_sets(session, keys)
     return [member for member in first or () if not any(member in (each or ()) for each in others)]
 
 
-def _combining(name: str, summary: str, combine: Combine) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _combine_command(name: str, summary: str, combine: Combine) -> Command:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         return _set_reply(session, Set(combine(session, args[1:])).shown(session.server.packing))
 
     declare = command(name, -2, "readonly", summary, keys=(1, -1, 1), group=_GROUP)
-    return declare(answer)
+    return declare(handler)
 
 
-def _storing(name: str, summary: str, combine: Combine) -> Command:
+def _store_command(name: str, summary: str, combine: Combine) -> Command:
     def store(session: Session, args: list[bytes]) -> bytes:
         value = Set(combine(session, args[2:]))
         stored(session, args[1], value, "s", name)
@@ -189,23 +189,23 @@ def _storing(name: str, summary: str, combine: Combine) -> Command:
     return command(name, -3, "write denyoom", summary, keys=(1, -1, 1), group=_GROUP, access=access)(store)
 
 
-sinter = _combining("sinter", "Returns the intersect of multiple sets.", _intersection)
-sunion = _combining("sunion", "Returns the union of multiple sets.", _union)
-sdiff = _combining("sdiff", "Returns the difference of multiple sets.", _difference)
-sinterstore = _storing("sinterstore", "Stores the intersect of multiple sets in a key.", _intersection)
-sunionstore = _storing("sunionstore", "Stores the union of multiple sets in a key.", _union)
-sdiffstore = _storing("sdiffstore", "Stores the difference of multiple sets in a key.", _difference)
+sinter = _combine_command("sinter", "Returns the intersect of multiple sets.", _intersection)
+sunion = _combine_command("sunion", "Returns the union of multiple sets.", _union)
+sdiff = _combine_command("sdiff", "Returns the difference of multiple sets.", _difference)
+sinterstore = _store_command("sinterstore", "Stores the intersect of multiple sets in a key.", _intersection)
+sunionstore = _store_command("sunionstore", "Stores the union of multiple sets in a key.", _union)
+sdiffstore = _store_command("sdiffstore", "Stores the difference of multiple sets in a key.", _difference)
 
 
-def counted(args: list[bytes], place: int, refusal: str = "numkeys should be greater than 0") -> int:
-    """Return the number of keys that an argument gives. Raises CommandError if it is below 1 or exceeds the arguments."""
+def counted(args: list[bytes], index: int, refusal: str = "numkeys should be greater than 0") -> int:
+    """Parse a ``numkeys`` argument. Raises CommandError if it is below 1 or exceeds the remaining arguments."""
     try:
-        count = parse_int(args[place])
+        count = parse_int(args[index])
     except CommandError:
         count = 0
     if count <= 0:
         raise CommandError(f"ERR {refusal}")
-    if count > len(args) - place - 1:
+    if count > len(args) - index - 1:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     return count
 
@@ -220,11 +220,11 @@ def counted(args: list[bytes], place: int, refusal: str = "numkeys should be gre
     find_keys=counted_keys(1),
 )
 def sintercard(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many members sets have in common: ``SINTERCARD numkeys key … [LIMIT limit]``."""
+    """Reply with the size of an intersection: ``SINTERCARD numkeys key … [LIMIT limit]``."""
     end = 2 + counted(args, 1)
-    most = 0
-    for at in range(end, len(args), 2):
-        if args[at].upper() != b"LIMIT" or at + 1 == len(args):
+    limit = 0
+    for i in range(end, len(args), 2):
+        if args[i].upper() != b"LIMIT" or i + 1 == len(args):
             raise CommandError(SYNTAX_ERROR)
-        most = positive(args[at + 1], "LIMIT can't be negative")
-    return integer(len(_intersection(session, args[2:end], most)))
+        limit = positive(args[i + 1], "LIMIT can't be negative")
+    return integer(len(_intersection(session, args[2:end], limit)))

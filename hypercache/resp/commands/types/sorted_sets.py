@@ -1,4 +1,4 @@
-"""The sorted sets family: what is about one of them."""
+"""Commands on a single sorted set."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1), since="1.2.0")
 
 
 def score_text(score: float) -> bytes:
-    """Return a score as a command takes it, without a loss."""
+    """Format a score as a command argument without loss of precision."""
     return repr(score).encode()
 
 
 def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], options: set[bytes]) -> bytes:
-    """Set scores, or, with INCR, add to one."""
+    """Set scores or, with INCR, increment one."""
     incremented = b"INCR" in options
     value = own(session, args[1], SortedSet)
     if value is None:
@@ -46,8 +46,8 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
             return nil(session.resp) if incremented else ZERO
         value = SortedSet()
     added = updated = 0
-    shown: float | None = None
-    told: list[bytes] = []
+    result: float | None = None
+    delta: list[bytes] = []
     for given, member in pairs:
         before, score = value.get(member), given
         if before is None:
@@ -64,14 +64,14 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
             if (b"LT" in options and score >= before) or (b"GT" in options and score <= before):
                 continue
             updated += score != before
-        shown = score
+        result = score
         if score != before:
             value.put(member, score)
-            told += (score_text(score), member)
-    if told:
-        changed(session, args[1], value, "z", "zincr" if incremented else "zadd", [b"zadd", args[1], *told])
+            delta += (score_text(score), member)
+    if delta:
+        changed(session, args[1], value, "z", "zincr" if incremented else "zadd", [b"zadd", args[1], *delta])
     if incremented:
-        return nil(session.resp) if shown is None else double(session.resp, shown)
+        return nil(session.resp) if result is None else double(session.resp, result)
     return integer(added + updated if b"CH" in options else added)
 
 
@@ -80,20 +80,20 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
 )
 def zadd(session: Session, args: list[bytes]) -> bytes:
     """Set scores: ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``."""
-    at = 2
+    i = 2
     options: set[bytes] = set()
-    while at < len(args) and args[at].upper() in _OPTIONS:
-        options.add(args[at].upper())
-        at += 1
-    if at == len(args) or (len(args) - at) % 2:
+    while i < len(args) and args[i].upper() in _OPTIONS:
+        options.add(args[i].upper())
+        i += 1
+    if i == len(args) or (len(args) - i) % 2:
         raise CommandError(SYNTAX_ERROR)
     if options >= {b"NX", b"XX"}:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
     if len(options & {b"NX", b"GT", b"LT"}) > 1:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if b"INCR" in options and len(args) - at > 2:
+    if b"INCR" in options and len(args) - i > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    pairs = [(parse_double(args[place]), args[place + 1]) for place in range(at, len(args), 2)]
+    pairs = [(parse_double(args[index]), args[index + 1]) for index in range(i, len(args), 2)]
     return _add(session, args, pairs, options)
 
 
@@ -104,7 +104,7 @@ def zincrby(session: Session, args: list[bytes]) -> bytes:
 
 @_command("zrem", -3, "write fast", "Removes one or more members from a sorted set.", access="RW delete")
 def zrem(session: Session, args: list[bytes]) -> bytes:
-    """Remove members; answer how many were there."""
+    """Remove members and reply with the number removed."""
     value = own(session, args[1], SortedSet)
     removed = 0 if value is None else sum([value.discard(member) for member in args[2:]])
     if removed:
@@ -147,7 +147,7 @@ def _rank(session: Session, args: list[bytes], *, reverse: bool) -> bytes:
 
 @_command("zrank", -3, "readonly fast", "Returns the index of a member in a sorted set ordered by ascending scores.", since="2.0.0")
 def zrank(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many members come before one: ``ZRANK key member [WITHSCORE]``."""
+    """Reply with a member's rank: ``ZRANK key member [WITHSCORE]``."""
     return _rank(session, args, reverse=False)
 
 
@@ -160,13 +160,13 @@ def zrevrank(session: Session, args: list[bytes]) -> bytes:
 
 @_command("zscan", -3, "readonly", "Iterates over members and scores of a sorted set.", since="2.8.0")
 def zscan(session: Session, args: list[bytes]) -> bytes:
-    """Answer the next cursor, some members and their scores."""
+    """Reply with the next cursor and a batch of members with their scores."""
     return scan(session, args, SortedSet, lambda value: value.members, lambda value, member: (member, b"%.17g" % value[member]))
 
 
 @_command("zrandmember", -2, "readonly", "Returns one or more random members from a sorted set.", since="6.2.0")
 def zrandmember(session: Session, args: list[bytes]) -> bytes:
-    """Answer members by chance: ``ZRANDMEMBER key [count [WITHSCORES]]``."""
+    """Reply with random members: ``ZRANDMEMBER key [count [WITHSCORES]]``."""
     if len(args) == 2:
         value = look_up(session, args[1], SortedSet)
         return nil(session.resp) if value is None else bulk(session.server.rng.choice(value.order)[1])
@@ -192,8 +192,8 @@ def zrandmember(session: Session, args: list[bytes]) -> bytes:
 # Ranges
 
 
-class _Wanted:
-    """What a command wants that reads a range."""
+class _RangeQuery:
+    """Parsed options of a range query."""
 
     def __init__(self, find: FindRange, *, reverse: bool) -> None:
         self.find = find
@@ -203,66 +203,70 @@ class _Wanted:
         self.limited = False
 
 
-def _wanted(args: list[bytes], at: int, find: FindRange | None, *, reverse: bool | None, stores: bool = False) -> _Wanted:
-    """Read the options behind a range; where the command's name says nothing of it, they choose kind and direction."""
-    wanted = _Wanted(find or by_rank, reverse=bool(reverse))
+def _parse_range_query(
+    args: list[bytes], i: int, find: FindRange | None, *, reverse: bool | None, stores: bool = False
+) -> _RangeQuery:
+    """Parse the options after a range. They select range type and direction unless the command name fixes those."""
+    query = _RangeQuery(find or by_rank, reverse=bool(reverse))
     chosen = find
-    while at < len(args):
-        option, left = args[at].upper(), len(args) - at - 1
+    while i < len(args):
+        option, remaining = args[i].upper(), len(args) - i - 1
         if option == b"WITHSCORES" and not stores:
-            wanted.with_scores = True
-        elif option == b"LIMIT" and left >= 2:
-            wanted.skipped, wanted.count = parse_int(args[at + 1]), parse_int(args[at + 2])
-            wanted.limited = wanted.count != -1
-            at += 2
+            query.with_scores = True
+        elif option == b"LIMIT" and remaining >= 2:
+            query.skipped, query.count = parse_int(args[i + 1]), parse_int(args[i + 2])
+            query.limited = query.count != -1
+            i += 2
         elif option == b"REV" and reverse is None:
-            wanted.reverse = reverse = True
+            query.reverse = reverse = True
         elif option in (b"BYSCORE", b"BYLEX") and chosen is None:
-            wanted.find = chosen = by_score if option == b"BYSCORE" else by_text
+            query.find = chosen = by_score if option == b"BYSCORE" else by_text
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
-    if wanted.limited and wanted.find is by_rank:
+        i += 1
+    if query.limited and query.find is by_rank:
         raise CommandError("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
-    if wanted.with_scores and wanted.find is by_text:
+    if query.with_scores and query.find is by_text:
         raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
-    return wanted
+    return query
 
 
-def _within(session: Session, key: bytes, first: bytes, last: bytes, wanted: _Wanted) -> list[tuple[float, bytes]]:
-    """Return score and member of what is in a range."""
-    ranked = wanted.find is by_rank
-    lowest, highest = (last, first) if wanted.reverse and not ranked else (first, last)
-    # Wrong bounds are refused whatever is there.
-    wanted.find(lowest, highest, None)
+def _range_pairs(session: Session, key: bytes, first: bytes, last: bytes, query: _RangeQuery) -> list[tuple[float, bytes]]:
+    """Return the (score, member) pairs in a range."""
+    ranked = query.find is by_rank
+    lowest, highest = (last, first) if query.reverse and not ranked else (first, last)
+    # Invalid bounds are an error even if the key is missing.
+    query.find(lowest, highest, None)
     value = look_up(session, key, SortedSet)
     if value is None:
         return []
-    found = wanted.find(lowest, highest, value)
+    found = query.find(lowest, highest, value)
     if not ranked:
-        return found.of(value, reverse=wanted.reverse, skipped=wanted.skipped, count=wanted.count)
-    if not wanted.reverse:
+        return found.of(value, reverse=query.reverse, skipped=query.skipped, count=query.count)
+    if not query.reverse:
         return found.of(value)
     count = len(value)
     return type(found)(count - found.end, count - found.begin).of(value, reverse=True)
 
 
-def _ranging(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
-        wanted = _wanted(args, 4, find, reverse=reverse)
-        return pairs_reply(session.resp, _within(session, args[1], args[2], args[3], wanted), with_scores=wanted.with_scores)
+def _range_command(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None) -> Command:
+    def handler(session: Session, args: list[bytes]) -> bytes:
+        query = _parse_range_query(args, 4, find, reverse=reverse)
+        return pairs_reply(session.resp, _range_pairs(session, args[1], args[2], args[3], query), with_scores=query.with_scores)
 
-    return _command(name, -4, "readonly", summary, since=since)(answer)
+    return _command(name, -4, "readonly", summary, since=since)(handler)
 
 
-zrange = _ranging("zrange", "1.2.0", "Returns members in a sorted set within a range of indexes.", None, reverse=None)
-zrevrange = _ranging("zrevrange", "1.2.0", "Returns members within a range of indexes in reverse order.", by_rank, reverse=True)
-zrangebyscore = _ranging("zrangebyscore", "1.0.5", "Returns members within a range of scores.", by_score, reverse=False)
-zrevrangebyscore = _ranging(
+zrange = _range_command("zrange", "1.2.0", "Returns members in a sorted set within a range of indexes.", None, reverse=None)
+zrevrange = _range_command(
+    "zrevrange", "1.2.0", "Returns members within a range of indexes in reverse order.", by_rank, reverse=True
+)
+zrangebyscore = _range_command("zrangebyscore", "1.0.5", "Returns members within a range of scores.", by_score, reverse=False)
+zrevrangebyscore = _range_command(
     "zrevrangebyscore", "2.2.0", "Returns members within a range of scores in reverse order.", by_score, reverse=True
 )
-zrangebylex = _ranging("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_text, reverse=False)
-zrevrangebylex = _ranging(
+zrangebylex = _range_command("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_text, reverse=False)
+zrevrangebylex = _range_command(
     "zrevrangebylex", "2.8.9", "Returns members within a lexicographical range in reverse order.", by_text, reverse=True
 )
 
@@ -277,55 +281,55 @@ zrevrangebylex = _ranging(
     access="OW update, RO access",
 )
 def zrangestore(session: Session, args: list[bytes]) -> bytes:
-    wanted = _wanted(args, 5, None, reverse=None, stores=True)
-    found = SortedSet((member, score) for score, member in _within(session, args[2], args[3], args[4], wanted))
+    query = _parse_range_query(args, 5, None, reverse=None, stores=True)
+    found = SortedSet((member, score) for score, member in _range_pairs(session, args[2], args[3], args[4], query))
     stored(session, args[1], found, "z", "zrangestore")
     return integer(len(found))
 
 
-def _counting(name: str, since: str, summary: str, find: FindRange) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _count_command(name: str, since: str, summary: str, find: FindRange) -> Command:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         find(args[2], args[3], None)
         found = find(args[2], args[3], look_up(session, args[1], SortedSet))
         return integer(found.end - found.begin)
 
-    return _command(name, 4, "readonly fast", summary, since=since)(answer)
+    return _command(name, 4, "readonly fast", summary, since=since)(handler)
 
 
-zcount = _counting("zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score)
-zlexcount = _counting("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_text)
+zcount = _count_command("zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score)
+zlexcount = _count_command("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_text)
 
 
-def _removing(name: str, since: str, summary: str, find: FindRange) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _remove_command(name: str, since: str, summary: str, find: FindRange) -> Command:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         find(args[2], args[3], None)
         value = own(session, args[1], SortedSet)
         if value is None:
             return ZERO
-        gone = find(args[2], args[3], value).of(value)
-        for _, member in gone:
+        removed = find(args[2], args[3], value).of(value)
+        for _, member in removed:
             value.discard(member)
-        if gone:
+        if removed:
             changed(session, args[1], value, "z", name, args)
-        return integer(len(gone))
+        return integer(len(removed))
 
-    return _command(name, 4, "write", summary, since=since, access="RW delete")(answer)
-
-
-zremrangebyrank = _removing("zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank)
-zremrangebyscore = _removing("zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score)
-zremrangebylex = _removing("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_text)
+    return _command(name, 4, "write", summary, since=since, access="RW delete")(handler)
 
 
-# Taking the lowest or the highest
+zremrangebyrank = _remove_command("zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank)
+zremrangebyscore = _remove_command("zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score)
+zremrangebylex = _remove_command("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_text)
 
 
-def _taken(session: Session, key: bytes, value: SortedSet, count: int, *, highest: bool) -> list[tuple[float, bytes]]:
-    taken = list(value.order[-count:])[::-1] if highest else list(value.order[:count])
-    for _, member in taken:
+# Pops
+
+
+def _pop_from(session: Session, key: bytes, value: SortedSet, count: int, *, highest: bool) -> list[tuple[float, bytes]]:
+    popped = list(value.order[-count:])[::-1] if highest else list(value.order[:count])
+    for _, member in popped:
         value.discard(member)
-    changed(session, key, value, "z", "zpopmax" if highest else "zpopmin", [b"zrem", key, *(member for _, member in taken)])
-    return taken
+    changed(session, key, value, "z", "zpopmax" if highest else "zpopmin", [b"zrem", key, *(member for _, member in popped)])
+    return popped
 
 
 def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
@@ -335,8 +339,8 @@ def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
     value = own(session, args[1], SortedSet)
     if value is None or count == 0:
         return EMPTY_ARRAY
-    taken = _taken(session, args[1], value, 1 if count is None else count, highest=highest)
-    return pairs_reply(session.resp, taken, with_scores=True, nested=session.resp > 2 and count is not None)
+    popped = _pop_from(session, args[1], value, 1 if count is None else count, highest=highest)
+    return pairs_reply(session.resp, popped, with_scores=True, nested=session.resp > 2 and count is not None)
 
 
 @_command(
@@ -367,12 +371,12 @@ def _first_of(session: Session, keys: Sequence[bytes]) -> tuple[bytes, SortedSet
 
 
 def _blocking_pop(name: str, summary: str, *, highest: bool) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         parse_timeout(args[-1])
         first = _first_of(session, args[1:-1])
         if first is None:
             return null_array(session.resp)
-        (score, member), *_ = _taken(session, *first, 1, highest=highest)
+        (score, member), *_ = _pop_from(session, *first, 1, highest=highest)
         return array([bulk(first[0]), bulk(member), double(session.resp, score)])
 
     return command(
@@ -385,20 +389,20 @@ def _blocking_pop(name: str, summary: str, *, highest: bool) -> Command:
         since="5.0.0",
         access="RW access delete",
         blocks=waits("zset", -1),
-    )(answer)
+    )(handler)
 
 
 bzpopmin = _blocking_pop("bzpopmin", "Removes and returns the member with the lowest score, or waits for one.", highest=False)
 bzpopmax = _blocking_pop("bzpopmax", "Removes and returns the member with the highest score, or waits for one.", highest=True)
 
 
-def _mpop(session: Session, args: list[bytes], place: int) -> bytes:
-    keys, end, count = first_of_several(args, place, (b"MIN", b"MAX"))
+def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
+    keys, end, count = first_of_several(args, index, (b"MIN", b"MAX"))
     first = _first_of(session, keys)
     if first is None:
         return null_array(session.resp)
-    taken = _taken(session, *first, count, highest=end == b"MAX")
-    return array([bulk(first[0]), pairs_reply(session.resp, taken, with_scores=True, nested=True)])
+    popped = _pop_from(session, *first, count, highest=end == b"MAX")
+    return array([bulk(first[0]), pairs_reply(session.resp, popped, with_scores=True, nested=True)])
 
 
 @_command(
@@ -412,7 +416,7 @@ def _mpop(session: Session, args: list[bytes], place: int) -> bytes:
     access="RW access delete",
 )
 def zmpop(session: Session, args: list[bytes]) -> bytes:
-    """Take members from the first sorted set that has some."""
+    """Pop members from the first non-empty sorted set."""
     return _mpop(session, args, 1)
 
 
@@ -428,6 +432,6 @@ def zmpop(session: Session, args: list[bytes]) -> bytes:
     blocks=waits("zset", 1),
 )
 def bzmpop(session: Session, args: list[bytes]) -> bytes:
-    """Do as ZMPOP; the client's door waits."""
+    """ZMPOP with a timeout. The engine does the blocking."""
     parse_timeout(args[1])
     return _mpop(session, args, 2)

@@ -1,4 +1,4 @@
-"""The strings family."""
+"""String commands."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "string"
 _KEY: Final = (1, 1, 1)
-_LOOKING: Final = {b"NX": Needs.KEY, b"XX": Needs.KEY, b"KEEPTTL": Needs.KEY, b"GET": Needs.VALUE}
-"""The options by which SET depends on what was there."""
+_READING_OPTIONS: Final = {b"NX": Needs.KEY, b"XX": Needs.KEY, b"KEEPTTL": Needs.KEY, b"GET": Needs.VALUE}
+"""The SET options that depend on the key's previous state."""
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 
 def missing_string(value: object) -> bytes:
-    """Return the empty string that a missing key counts as; ask only of what is no string (``type(value) is not bytes``).
+    """Handle a lookup result that is not a string (``type(value) is not bytes``).
 
-    Raises CommandError where there is a value, of another type.
+    Returns the empty string for a missing key. Raises CommandError for a value of another type.
     """
     if value is not None:
         raise CommandError(WRONG_TYPE)
@@ -52,9 +52,9 @@ def missing_string(value: object) -> bytes:
 
 
 def read(session: Session, key: bytes) -> bytes | None:
-    """Return a string; it counts as used unless the client asked that its reads do not.
+    """Return a string value. The key counts as accessed unless the client has set NO-TOUCH.
 
-    Raises CommandError where the key holds something else.
+    Raises CommandError if the key has another type.
     """
     value = session.store.peek(key) if session.no_touch else session.store.get(key)
     if type(value) is not bytes:
@@ -63,7 +63,7 @@ def read(session: Session, key: bytes) -> bytes | None:
 
 
 def check_length(session: Session, length: int) -> None:
-    """Raise CommandError for a value that is longer than any may be."""
+    """Raise CommandError if a length exceeds the maximum value size."""
     if length > session.server.value_max_bytes:
         raise CommandError(_TOO_LONG)
 
@@ -88,7 +88,7 @@ def _access_of_set(request: Sequence[bytes]) -> str:
     access="OW update",
     find_access=_access_of_set,
     needs=Needs.NOTHING,
-    options=_LOOKING,
+    options=_READING_OPTIONS,
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
     """Set a value: ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
@@ -99,10 +99,10 @@ def set_(session: Session, args: list[bytes]) -> bytes:
         if store.events is not None:
             notify(session, "$", "set", key)
         return OK
-    condition, answers_old, expiry, argument = set_options(args, 3, SET_OPTIONS)
+    condition, returns_old, expiry, argument = set_options(args, 3, SET_OPTIONS)
     deadline = option_deadline(expiry, argument, store.now_ms, "set") if expiry in EXPIRY_UNITS else 0
     old = None
-    if answers_old:
+    if returns_old:
         old = store.get(key)
         if type(old) is not bytes:
             missing_string(old)
@@ -115,12 +115,12 @@ def set_(session: Session, args: list[bytes]) -> bytes:
     notify(session, "$", "set", key)
     if deadline:
         notify(session, "g", "expire", key)
-    return bulk_or_nil(session.resp, old) if answers_old else OK
+    return bulk_or_nil(session.resp, old) if returns_old else OK
 
 
 @_command("getex", -2, "write fast", "Returns the string value of a key after setting its expiration time.", since="6.2.0")
 def getex(session: Session, args: list[bytes]) -> bytes:
-    """Answer the value and change when it expires: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
+    """Get a value and change its expiry: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
     _, _, expiry, argument = set_options(args, 2, GETEX_OPTIONS)
     store = session.store
     value = read(session, args[1])
@@ -150,7 +150,7 @@ def getdel(session: Session, args: list[bytes]) -> bytes:
 
 @_command("getset", 3, "write denyoom fast", "Returns the previous string value of a key after setting it to a new value.")
 def getset(session: Session, args: list[bytes]) -> bytes:
-    """Set a value, without a deadline, and answer the old one."""
+    """Set a value, clear its deadline, and reply with the old value."""
     old = session.store.get(args[1])
     if type(old) is not bytes:
         missing_string(old)
@@ -211,7 +211,7 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
 
 @_command("mget", -2, "readonly fast", "Returns the string values of one or more keys.", keys=(1, -1, 1), joiner=in_their_places)
 def mget(session: Session, args: list[bytes]) -> bytes:
-    """Answer the values of several keys; where one holds no string, it is as if there was none."""
+    """Reply with the values of several keys. A key of another type yields nil."""
     get = session.store.peek if session.no_touch else session.store.get
     null, keys = nil(session.resp), args[1:]
     check_repeats(session, keys, lambda key: len(value) if type(value := session.store.peek(key)) is bytes else 0)
@@ -258,7 +258,7 @@ def mset(session: Session, args: list[bytes]) -> bytes:
     needs=Needs.KEY,
 )
 def msetnx(session: Session, args: list[bytes]) -> bytes:
-    """Set several values, or none where any of the keys exists."""
+    """Set several values, or none if any of the keys exists."""
     pairs = _pairs(args, "msetnx")
     if any(session.store.contains(key) for key, _ in pairs):
         return ZERO
@@ -319,7 +319,7 @@ def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
 
 @_command("append", 3, "write denyoom fast", "Appends a string to the value of a key.", since="2.0.0", access="RW insert")
 def append(session: Session, args: list[bytes]) -> bytes:
-    """Append to a value, or set it; answer its length."""
+    """Append to a string, creating it if necessary, and reply with its length."""
     length = _length_of(session, args[1])
     check_length(session, length + len(args[2]))
     length = session.store.patch(args[1], length, args[2], args)
@@ -328,7 +328,7 @@ def append(session: Session, args: list[bytes]) -> bytes:
 
 
 def _length_of(session: Session, key: bytes) -> int:
-    """Return how long the string of a key is that is to be changed; the string itself is nobody's then."""
+    """Return a string's length without keeping a reference to it, so that it can be patched in place."""
     value = session.store.peek(key)
     return len(value if type(value) is bytes else missing_string(value))
 
@@ -345,15 +345,15 @@ def _range(session: Session, args: list[bytes]) -> bytes | None:
         return EMPTY_BULK
     low, high = slice_bounds(start, end, len(value))
     if high - low > WORK_AT_ONCE_BYTES:
-        return at_length(session, args, _cut(value, low, high))
+        return at_length(session, args, _large_substring(value, low, high))
     return bulk(value[low:high])
 
 
-def _cut(value: bytes, low: int, high: int) -> Walk:
-    """Answer a long part of a value."""
+def _large_substring(value: bytes, low: int, high: int) -> Walk:
+    """Build the reply for a large substring incrementally."""
     pieces = Pieces((b"$%d\r\n" % (high - low),))
-    for at in range(low, high, WORK_AT_ONCE_BYTES):
-        pieces.append(value[at : min(high, at + WORK_AT_ONCE_BYTES)])
+    for pos in range(low, high, WORK_AT_ONCE_BYTES):
+        pieces.append(value[pos : min(high, pos + WORK_AT_ONCE_BYTES)])
         yield None
     pieces.append(b"\r\n")
     return pieces
@@ -361,13 +361,13 @@ def _cut(value: bytes, low: int, high: int) -> Walk:
 
 @_command("getrange", 4, "readonly", "Returns a substring of the string stored at a key.", since="2.4.0")
 def getrange(session: Session, args: list[bytes]) -> bytes | None:
-    """Answer a part of the value; both ends belong to it."""
+    """Reply with a substring. Both ends are inclusive."""
     return _range(session, args)
 
 
 @_command("substr", 4, "readonly", "Returns a substring from a string value.")
 def substr(session: Session, args: list[bytes]) -> bytes | None:
-    """Do as GETRANGE, of which it is the old name."""
+    """The old name of GETRANGE."""
     return _range(session, args)
 
 
@@ -380,7 +380,7 @@ def substr(session: Session, args: list[bytes]) -> bytes | None:
     access="RW update",
 )
 def setrange(session: Session, args: list[bytes]) -> bytes:
-    """Overwrite a part of a value, padding with zero bytes; answer its length."""
+    """Overwrite part of a string, padding with zero bytes, and reply with its length."""
     offset = parse_int(args[2])
     if offset < 0:
         raise CommandError("ERR offset is out of range")

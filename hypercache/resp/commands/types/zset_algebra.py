@@ -1,4 +1,4 @@
-"""The sorted sets family: what is made of several of them, or of plain sets, whose members all have the score 1."""
+"""Union, intersection and difference of sorted sets. Members of a plain set count with score 1."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _GROUP: Final = "sorted-set"
 
 
 def _or_zero(score: float) -> float:
-    """Return 0 for what is no number, as Redis does: infinity times 0, or plus its opposite."""
+    """Map NaN to 0, as Redis does. NaN results from ``inf * 0`` or ``inf + -inf``."""
     return 0.0 if isnan(score) else score
 
 
@@ -42,43 +42,43 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {b"SUM": _sum
 
 
 class _Sources(msgspec.Struct):
-    """What a command combines."""
+    """The inputs and options of a set operation."""
 
-    scores: list[Scores]  # the members of each source with their scores, weights and all
+    scores: list[Scores]  # weighted scores of each input
     aggregate: Callable[[float, float], float] = _sum
     with_scores: bool = False
-    most: int = 0  # how many members are counted; 0 for all
+    most: int = 0  # LIMIT of ZINTERCARD; 0 for unlimited
 
 
-def _sources(session: Session, args: list[bytes], place: int, name: str, *, weighs: bool, stores: bool, counts: bool) -> _Sources:
-    """Read ``numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]``."""
-    count = parse_int(args[place])
+def _sources(session: Session, args: list[bytes], index: int, name: str, *, weighs: bool, stores: bool, counts: bool) -> _Sources:
+    """Parse ``numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]``."""
+    count = parse_int(args[index])
     if count < 1:
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
-    at = place + 1 + count
-    if at > len(args):
+    i = index + 1 + count
+    if i > len(args):
         raise CommandError(SYNTAX_ERROR)
-    values: list[Any] = [session.store.get(key) for key in args[place + 1 : at]]
+    values: list[Any] = [session.store.get(key) for key in args[index + 1 : i]]
     if any(value is not None and type_of(value).values not in (Set, SortedSet) for value in values):
         raise CommandError(WRONG_TYPE)
     sources = _Sources([])
     weights = [1.0] * count
-    while at < len(args):
-        option, left = args[at].upper(), len(args) - at - 1
-        if option == b"WEIGHTS" and weighs and left >= count:
-            weights = [parse_double(each, "weight value is not a float") for each in args[at + 1 : at + 1 + count]]
-            at += count
-        elif option == b"AGGREGATE" and weighs and left and args[at + 1].upper() in _AGGREGATES:
-            at += 1
-            sources.aggregate = _AGGREGATES[args[at].upper()]
+    while i < len(args):
+        option, remaining = args[i].upper(), len(args) - i - 1
+        if option == b"WEIGHTS" and weighs and remaining >= count:
+            weights = [parse_double(each, "weight value is not a float") for each in args[i + 1 : i + 1 + count]]
+            i += count
+        elif option == b"AGGREGATE" and weighs and remaining and args[i + 1].upper() in _AGGREGATES:
+            i += 1
+            sources.aggregate = _AGGREGATES[args[i].upper()]
         elif option == b"WITHSCORES" and not stores and not counts:
             sources.with_scores = True
-        elif option == b"LIMIT" and counts and left:
-            at += 1
-            sources.most = positive(args[at], "LIMIT can't be negative")
+        elif option == b"LIMIT" and counts and remaining:
+            i += 1
+            sources.most = positive(args[i], "LIMIT can't be negative")
         else:
             raise CommandError(SYNTAX_ERROR)
-        at += 1
+        i += 1
     sources.scores = [_weighted(value, weight) for value, weight in zip(values, weights, strict=True)]
     return sources
 
@@ -107,7 +107,7 @@ def _intersection(sources: _Sources) -> Scores:
     first, *others = sorted(sources.scores, key=len)
     found: dict[bytes, float] = {}
     for member, score in first.items():
-        # Of the smallest source alone: what is no number in another one makes a sum 0, and is neither least nor most.
+        # NaN is mapped to 0 only for the smallest input. In other inputs it makes a SUM 0, and MIN and MAX ignore it.
         total = _or_zero(score)
         for scores in others:
             other = scores.get(member)
@@ -126,20 +126,20 @@ def _difference(sources: _Sources) -> Scores:
     return {member: score for member, score in first.items() if not any(member in scores for scores in others)}
 
 
-def _combining(name: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
-    def answer(session: Session, args: list[bytes]) -> bytes:
+def _combine_command(name: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+    def handler(session: Session, args: list[bytes]) -> bytes:
         sources = _sources(session, args, 1, name, weighs=combine is not _difference, stores=False, counts=False)
         found = sorted((score, member) for member, score in combine(sources).items())
         return pairs_reply(session.resp, found, with_scores=sources.with_scores)
 
-    return command(name, -3, "readonly", summary, find_keys=counted_keys(1), group=_GROUP, since="6.2.0")(answer)
+    return command(name, -3, "readonly", summary, find_keys=counted_keys(1), group=_GROUP, since="6.2.0")(handler)
 
 
 def _target_and_sources(request: Sequence[bytes]) -> Sequence[int]:
     return [1, *counted_keys(2)(request)]
 
 
-def _storing(name: str, since: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+def _store_command(name: str, since: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
     def store(session: Session, args: list[bytes]) -> bytes:
         sources = _sources(session, args, 2, name, weighs=combine is not _difference, stores=True, counts=False)
         found = SortedSet(combine(sources).items())
@@ -151,12 +151,12 @@ def _storing(name: str, since: str, summary: str, combine: Callable[[_Sources], 
     )(store)
 
 
-zunion = _combining("zunion", "Returns the union of multiple sorted sets.", _union)
-zinter = _combining("zinter", "Returns the intersect of multiple sorted sets.", _intersection)
-zdiff = _combining("zdiff", "Returns the difference between multiple sorted sets.", _difference)
-zunionstore = _storing("zunionstore", "2.0.0", "Stores the union of multiple sorted sets in a key.", _union)
-zinterstore = _storing("zinterstore", "2.0.0", "Stores the intersect of multiple sorted sets in a key.", _intersection)
-zdiffstore = _storing("zdiffstore", "6.2.0", "Stores the difference of multiple sorted sets in a key.", _difference)
+zunion = _combine_command("zunion", "Returns the union of multiple sorted sets.", _union)
+zinter = _combine_command("zinter", "Returns the intersect of multiple sorted sets.", _intersection)
+zdiff = _combine_command("zdiff", "Returns the difference between multiple sorted sets.", _difference)
+zunionstore = _store_command("zunionstore", "2.0.0", "Stores the union of multiple sorted sets in a key.", _union)
+zinterstore = _store_command("zinterstore", "2.0.0", "Stores the intersect of multiple sorted sets in a key.", _intersection)
+zdiffstore = _store_command("zdiffstore", "6.2.0", "Stores the difference of multiple sorted sets in a key.", _difference)
 
 
 @command(
@@ -169,5 +169,5 @@ zdiffstore = _storing("zdiffstore", "6.2.0", "Stores the difference of multiple 
     since="7.0.0",
 )
 def zintercard(session: Session, args: list[bytes]) -> bytes:
-    """Answer how many members sorted sets have in common: ``ZINTERCARD numkeys key … [LIMIT limit]``."""
+    """Reply with the size of an intersection: ``ZINTERCARD numkeys key … [LIMIT limit]``."""
     return integer(len(_intersection(_sources(session, args, 1, "zintercard", weighs=False, stores=False, counts=True))))
