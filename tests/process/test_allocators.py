@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import signal
+import subprocess
+import sys
 from ctypes.util import find_library
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,14 +22,38 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
 
-@pytest.mark.parametrize("allocator", ["tcmalloc_minimal", "jemalloc", "mimalloc"])
-def test_a_node_fills_and_frees_memory_with_a_preloaded_allocator(
-    start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch, allocator: str
-) -> None:
-    library = find_library(allocator)
+FILL_AND_FREE = """
+import random
+from hypercache.store import Store
+
+store = Store("", origin=0, rng=random.Random(0))
+for number in range(30_000):
+    store.put(b"%d" % number, bytes(number % 1500))
+    store.release_one()
+store.flush()
+while store.release_one():
+    pass
+print(store.used_bytes())
+"""
+
+
+@pytest.fixture(params=["tcmalloc_minimal", "jemalloc", "mimalloc"])
+def allocator(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The name of the allocator that child processes preload."""
+    library = find_library(request.param)
     if library is None:
-        pytest.skip(f"lib{allocator} is not installed")
+        pytest.skip(f"lib{request.param} is not installed")
     monkeypatch.setenv("LD_PRELOAD", library)
+    return str(request.param)
+
+
+@pytest.mark.usefixtures("allocator")
+def test_memory_is_released_at_every_size_of_the_heap() -> None:
+    result = subprocess.run([sys.executable, "-c", FILL_AND_FREE], capture_output=True, check=False)
+    assert (result.returncode, result.stdout) == (0, b"0\n")
+
+
+def test_a_node_fills_and_frees_memory(start_node: Callable[..., NodeProcess], allocator: str) -> None:
     node = start_node()
     assert allocator in Path(f"/proc/{node.process.pid}/maps").read_text()
     with redis.Redis(port=node.resp_port) as client:
