@@ -85,7 +85,7 @@ class QuorumReplica:
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
         """Say the synced epochs of slots, and whether they hold the same as the primary's."""
         levels, caught_up = self._levels, self.caught_up
-        in_takeover, now = self.in_takeover, self._node.seconds()
+        in_takeover = self.in_takeover
         lacking: list[int] = []
         held: dict[tuple[int, bool], list[int]] = {}
         for each in message.slots:
@@ -94,10 +94,10 @@ class QuorumReplica:
                 return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "there is no such slot, or not a digest for each")
             for slot, digest, other in zip(slots, digests_of(self._store, slots), theirs, strict=True):
                 equal = digest == other
-                if not (epoch or each.repair or in_takeover[slot]):
-                    in_takeover[slot], self.takeover_seen_at = 1, now
-                elif epoch:
+                if epoch:
                     in_takeover[slot] = 0
+                elif not in_takeover[slot]:
+                    in_takeover[slot], self.takeover_seen_at = 1, self._node.seconds()
                 if equal and epoch:
                     levels.reach(slot, epoch)
                     caught_up[slot] = 1
