@@ -115,8 +115,11 @@ $(VENV)/.installed: $(VENV)/bin/python pyproject.toml
 	$(install) .
 	@touch $@
 
+# With its entry point, pytest-twisted installs the default reactor in every pytest run of the environment, and tests of applications
+# cannot install the asyncio reactor. pyproject.toml loads it for this project's tests only.
 $(VENV)/.installed-dev: $(VENV)/bin/python pyproject.toml
 	$(install) '.[dev]'
+	@rm -f $(VENV)/lib/python3*/site-packages/pytest_twisted-*.dist-info/entry_points.txt
 	@touch $@ $(VENV)/.installed
 
 # What the tests need beyond pip; where it cannot be installed, just the tests that need it are skipped, with that reason.
