@@ -4,7 +4,7 @@
 
 local tools = ...
 
-local error, next, select, tonumber, type, unpack = error, next, select, tonumber, type, unpack
+local error, next, select, tonumber, tostring, type, unpack = error, next, select, tonumber, tostring, type, unpack
 local byte, find, format, gsub, match = string.byte, string.find, string.format, string.gsub, string.match
 local rep, sub, log, sort = string.rep, string.sub, math.log, table.sort
 local create, resume, new_table = coroutine.create, coroutine.resume, require('table.new')
@@ -70,6 +70,15 @@ function tables.sort(...)
   enter()
   sort(...)
   depth = depth - 1
+end
+
+-- LuaJIT jumps to `__tostring` without a call, so `__tostring = tostring` would loop where no interrupt comes.
+local function to_string(...)
+  if type((...)) ~= 'table' then
+    return tostring(...)
+  end
+  enter()
+  return restore(depth - 1, (tostring(...)))
 end
 
 local function resumed(saved, resumers_saved, ...)
@@ -204,4 +213,15 @@ local function to_number(...)
   return tonumber(...)
 end
 
-return {string = strings, table = tables, math = maths, coroutine = coroutines, tonumber = to_number, list_of = list_of}, nesting
+local bits, to_hex = copied(bit), bit.tohex
+
+-- LuaJIT pads to more than 8 digits.
+function bits.tohex(number, digits)
+  digits = tonumber(digits) or digits or 8
+  return to_hex(number, type(digits) == 'number' and (digits > 8 and 8 or digits < -8 and -8) or digits)
+end
+
+return {
+  string = strings, table = tables, math = maths, coroutine = coroutines, bit = bits,
+  tonumber = to_number, tostring = to_string, list_of = list_of,
+}, nesting

@@ -149,15 +149,21 @@ end
 
 -- The interrupt: the host looks at the time now and then, and may end the script.
 
-local was_ended = false
+local was_ended, was_full = false, false
+
+-- The interrupt raises no error in the sandbox's own code, except in these libraries, whose calls can take any amount of time.
+local INTERRUPTIBLE = {[OWN .. 'cjson.lua'] = true, [OWN .. 'cmsgpack.lua'] = true}
 
 local function tick()
-  local fault = is_full() and FULL or host.interrupt()
+  -- `is_full` may collect all garbage, which is too slow to repeat for each line.
+  was_full = was_full or is_full()
+  local fault = was_full and FULL or host.interrupt()
   if fault then
     -- From now on with each line: a script that catches errors must not go on for ever.
     was_ended = true
     sethook(tick, 'l')
-    if not is_own(getinfo(2, 'Sl')) then
+    local at = getinfo(2, 'Sl')
+    if INTERRUPTIBLE[at.source] or not is_own(at) then
       error({err = fault}, 0)
     end
   end
@@ -171,7 +177,7 @@ local standard, nesting = parts.lua51(tools)
 
 local globals = {
   assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs, rawequal = rawequal, select = select,
-  tonumber = standard.tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
+  tonumber = standard.tonumber, tostring = standard.tostring, type = type, unpack = unpack, _VERSION = _VERSION,
 }
 local front = setmetatable({}, {__index = globals, __newindex = read_only})
 hidden[front] = globals
@@ -266,6 +272,10 @@ end
 
 -- Bytecode is refused: it could do anything.
 local function compiled(text, name)
+  -- A chunk that passed for the sandbox's own code could not be interrupted.
+  if sub(name, 1, #OWN) == OWN then
+    name = '@' .. sub(name, 2)
+  end
   local checked, translated = host.translate(text)
   local chunk, fault = loadstring(checked, name, 't')
   if chunk and translated ~= checked then
@@ -505,7 +515,7 @@ end
 
 local libraries = {
   redis = redis, string = standard.string, table = tables, math = maths, coroutine = standard.coroutine, os = {clock = os.clock},
-  cjson = parts.cjson(tools, host), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = bit,
+  cjson = parts.cjson(tools, host), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = standard.bit,
 }
 for name, library in next, libraries do
   globals[name] = guarded(library)
@@ -543,7 +553,7 @@ end
 local function rest()
   nesting.reset()
   if was_ended then
-    was_ended = false
+    was_ended, was_full = false, false
     sethook(tick, '', PERIOD)
   end
 end

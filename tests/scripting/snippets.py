@@ -125,6 +125,7 @@ return {tostring(select(1, struct.unpack('>f', struct.pack('>f', 0.1)))), tostri
 """
 
 BITS: Final = r"""
+return {bit.tohex(65535), bit.tohex(65535, 20), bit.tohex(65535, '-20'), bit.tohex(65535, -3)}
 return {bit.tobit(2^32+5), bit.tobit(-1), bit.tobit(2^31), bit.tobit(1.5), bit.tobit(2.5), bit.tobit(-0.6)}
 return {bit.bnot(0), bit.band(5,3,1), bit.bor(1,2,4), bit.bxor(7,2), bit.lshift(1,31), bit.lshift(1,33), bit.rshift(-1,28),
 bit.arshift(-8,1)} return {bit.rol(0x12345678,12), bit.ror(0x12345678,12), bit.bswap(0x12345678), bit.tohex(255), bit.tohex(-1,4),

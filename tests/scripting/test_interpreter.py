@@ -18,6 +18,7 @@ from tests.resp.exchange import EngineClient
         ("local function f() return 1 + f() end f()", b"stack overflow"),
         ("local function f() string.gsub('a', 'a', f) end f()", b"C stack overflow"),
         ("local t = {} setmetatable(t, {__index = function() ('a'):gsub('a', t) end}) return t.a", b"C stack overflow"),
+        ("return tostring(setmetatable({}, {__tostring = tostring}))", b"C stack overflow"),
         ("local function f() table.sort({1, 2}, f) end f()", b"C stack overflow"),
         ("local function f() coroutine.wrap(f)() end f()", b"C stack overflow"),
         ("local t = {} setmetatable(t, {__tostring = function() ('%s'):format(t) end}) tostring(t)", b"string expected"),

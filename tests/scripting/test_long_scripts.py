@@ -102,6 +102,9 @@ def test_a_script_cannot_go_on_in_its_error_handler() -> None:
         f"while true do coroutine.resume(coroutine.create(function() {ENDLESS} end)) end",
         f"string.gsub('a', 'a', function() {ENDLESS} end)",
         "::again:: goto again",
+        f"loadstring('{ENDLESS}', '=hypercache/sandbox.lua')()",
+        "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
+        "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end cmsgpack.pack(t)",
     ],
 )
 def test_every_kind_of_loop_can_be_killed(loop: str) -> None:

@@ -27,6 +27,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
         "local s = 'x' while true do s = s .. s end",
         "local s = 'x' while true do s = s .. s redis.sha1hex(s) end",
         "return string.rep('x', 1e10)",
+        "local t = cjson.decode('[' .. string.rep('[1],', 2e5) .. '1]')",
         "local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e6) end return t",
         "local t = {} for i = 1, 1000 do t[i] = i .. string.rep('x', 1e5) redis.call('ping') end",
         "return coroutine.wrap(function() local t = {} while true do t[#t + 1] = {} end end)()",
