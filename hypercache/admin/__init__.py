@@ -1,1 +1,1 @@
-"""The HTTP port for operators."""
+"""The HTTP admin port: health probes, statistics and Prometheus metrics."""

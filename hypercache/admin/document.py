@@ -1,4 +1,4 @@
-"""The tables of docs/reference/metrics.md, from the declarations."""
+"""Generates the tables of docs/reference/metrics.md from the metric declarations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator can ask a node over HTTP: is it well, and what does it count."""
+"""HTTP routes of the admin port."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ _PATHS: Final = {
     "/health": "200 while the node serves, 503 before that and while it shuts down",
     "/health/live": "200 while the process works",
     "/health/ready": "200 while clients are served here, else 503",
-    "/metrics": "the node's figures for Prometheus",
-    "/stats": "the node's figures",
+    "/metrics": "Prometheus metrics",
+    "/stats": "statistics as JSON",
     "/status": "the cluster as the node knows it; 503 while it knows none",
 }
 _NOT_FOUND: Final = (
@@ -33,14 +33,14 @@ _NOT_FOUND: Final = (
 
 
 class AdminResource(Resource):
-    """The pages."""
+    """Serves all routes."""
 
     isLeaf = True
 
     def __init__(self, exposition: Exposition, status: Callable[[], dict[str, Any] | None]) -> None:
         super().__init__()
         self._exposition = exposition
-        # Returns the cluster as the node knows it (`hypercache.cluster_state.report`), as data for JSON; None while it knows none.
+        # Returns the JSON data of `hypercache.cluster_state.report`; None until the node belongs to a cluster.
         self._status = status
         self._pages: dict[str, Callable[[Request], bytes]] = {
             "/": lambda request: _json(request, _PATHS),
@@ -51,22 +51,22 @@ class AdminResource(Resource):
             "/stats": lambda request: _json(request, exposition.stats()),
             "/status": self._cluster,
         }
-        self.draining = False  # the node shuts down
-        self.waits_for = ""  # what the node waits for before it serves; empty once it does
-        self.hindrance: Callable[[], str] = str  # returns why a node that has started serves nobody now; empty where it serves
+        self.draining = False  # the node is shutting down
+        self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
+        self.hindrance: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
 
     def render(self, request: Request) -> bytes:
-        """Answer a request."""
+        """Dispatch a request by its path."""
         page = self._pages.get(re.sub("/+", "/", unquote(request.path)))
         if page is None:
-            return _refusal(request, 404, "Not Found", _NOT_FOUND)
+            return _error_page(request, 404, "Not Found", _NOT_FOUND)
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader("allow", "HEAD, GET")
-            return _refusal(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
+            return _error_page(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
         return page(request)
 
     def _health(self, failing: set[str], request: Request) -> bytes:
-        """Answer how the node is, with an error where that is one of those."""
+        """Report the node's condition, with 503 if it is one of ``failing``."""
         condition = {"status": "serving"}
         if self.draining:
             condition = {"status": "draining"}
@@ -95,7 +95,7 @@ def _json(request: Request, data: Any) -> bytes:
     return json.dumps(data, indent=2).encode() + b"\n"
 
 
-def _refusal(request: Request, code: int, title: str, text: str) -> bytes:
+def _error_page(request: Request, code: int, title: str, text: str) -> bytes:
     request.setResponseCode(code)
     request.setHeader("content-type", "text/html; charset=utf-8")
     return f"<!doctype html>\n<html lang=en>\n<title>{code} {title}</title>\n<h1>{title}</h1>\n<p>{text}</p>\n".encode()
@@ -105,14 +105,14 @@ class _Site(Site):
     noisy = False
 
     def log(self, request: Any) -> None:
-        """Write no line: probes and scrapes come all the time."""
+        """Log no requests: probes and scrapes would flood the log."""
 
     def startFactory(self) -> None:
-        """Keep no time for such lines either: that would wake the process every second."""
+        """Start no log timestamp timer, which would wake the process every second."""
 
 
-class _Bounded(WrappingFactory):
-    """Holds so many connections at once: the oldest ends when another comes."""
+class _ConnectionLimit(WrappingFactory):
+    """Limits the number of connections by closing the oldest."""
 
     noisy = False
 
@@ -131,5 +131,5 @@ class _Bounded(WrappingFactory):
 
 
 def admin_site(resource: AdminResource) -> WrappingFactory:
-    """Return the factory that serves the pages."""
-    return _Bounded(_Site(resource))
+    """Return the protocol factory of the admin port."""
+    return _ConnectionLimit(_Site(resource))

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _OPENMETRICS: Final = "application/openmetrics-text"
 
 SHOWN_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-6, 1) for step in (1, 2, 5)), 10.0)
-"""The buckets' bounds that Prometheus is told, a third of those there are: each is a line a type and a scrape."""
+"""The exported bucket bounds: a third of the internal ones, because each adds a line per message type to every scrape."""
 
 _BUCKET_NAMES: Final = tuple(floatToGoString(bound) for bound in SHOWN_BOUNDS_SECONDS)
 
@@ -31,32 +31,32 @@ _FAMILIES: Final = {Kind.COUNTER: CounterMetricFamily, Kind.GAUGE: GaugeMetricFa
 
 
 def _family(figure: Figure, label: str = "", **value: float) -> Any:
-    """Return the library's metric, with its value, or empty with a label."""
+    """Return a metric family, either with a value or empty with a label."""
     return _FAMILIES[figure.kind](figure.name, figure.help, labels=(label,) if label else None, **value)
 
 
 class NodeCollector(Collector):
-    """Makes Prometheus' metrics of a node's figures, as `/stats` has them, whenever they are asked for."""
+    """Converts the statistics of `/stats` to Prometheus metrics at each scrape."""
 
     def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
         self._metrics = metrics
-        self._figures = figures
+        self._stats = figures
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
-        told = self._figures()
-        node = told["node"]
+        stats = self._stats()
+        node = stats["node"]
         yield InfoMetricFamily(
             figures.INFO.name, "Which node this is.", value={key: str(node[key]) for key in ("name", "id", "version")}
         )
         yield _family(figures.BOOT, value=node["boot"])
         yield _family(figures.RESTING, value=node.get("resting", 0))
         for name, section in figures.SECTIONS.items():
-            if name in told:
-                yield from _of_section(section, told[name])
-        if "commands" in told:
-            yield from _of_commands(told["commands"])
-        links = told["links"]
+            if name in stats:
+                yield from _section_metrics(section, stats[name])
+        if "commands" in stats:
+            yield from _command_metrics(stats["commands"])
+        links = stats["links"]
         states = _family(figures.STATES, "state")
         for state, count in links["states"].items():
             states.add_metric((state,), count)
@@ -64,9 +64,9 @@ class NodeCollector(Collector):
         yield _family(figures.UNFINISHED, value=links["unfinished_bytes"])
         for figure in figures.LINKS.figures:
             yield _family(figure, value=getattr(self._metrics, figure.key))
-        yield from self._of_messages()
+        yield from self._message_metrics()
 
-    def _of_messages(self) -> Iterator[Metric]:
+    def _message_metrics(self) -> Iterator[Metric]:
         families = [_family(figure, figures.MESSAGES.label) for figure in figures.MESSAGES.figures]
         sent, received, errors, round_trips, handling = families
         for name, meter in self._metrics:
@@ -79,24 +79,24 @@ class NodeCollector(Collector):
         yield from families
 
 
-def _of_section(section: Section, told: Mapping[str, Any]) -> Iterator[Metric]:
+def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Metric]:
     for figure in section.figures:
         if not section.label:
-            yield _family(figure, value=told[figure.key])
+            yield _family(figure, value=stats[figure.key])
             continue
         family = _family(figure, section.label)
-        for name, values in told.items():
+        for name, values in stats.items():
             family.add_metric((name,), values[figure.key])
         yield family
 
 
-def _of_commands(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+def _command_metrics(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
     families = [_family(figure, figures.COMMANDS.label) for figure in figures.COMMANDS.figures]
     *counters, seconds = families
-    for name, told in commands.items():
+    for name, stats in commands.items():
         for figure, family in zip(figures.COMMANDS.figures, counters, strict=False):
-            family.add_metric((name,), told[figure.key])
-        seconds.add_metric((name,), list(told["within"].items()), told["seconds"])
+            family.add_metric((name,), stats[figure.key])
+        seconds.add_metric((name,), list(stats["within"].items()), stats["seconds"])
     yield from families
 
 
@@ -108,23 +108,23 @@ def _add_histogram(family: HistogramMetricFamily, label: tuple[str], latency: La
 
 
 class Exposition:
-    """What `/metrics` answers: a node's figures, and what the process takes."""
+    """Renders `/metrics` and `/stats`: the node's statistics and the process metrics."""
 
     def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
-        # Its own, so that several nodes can live in one process.
+        # A private registry, so that several nodes can run in one process.
         self._registry = CollectorRegistry(auto_describe=False)
         self._metrics = metrics
-        self._figures = figures
+        self._stats = figures
         self._registry.register(NodeCollector(metrics, figures))
         for collector in (ProcessCollector, PlatformCollector, GCCollector):
             collector(registry=self._registry)
 
     def stats(self) -> dict[str, Any]:
-        """Return the figures, those by message type too, as data for JSON."""
-        return self._figures() | {"messages": self._metrics.message_stats()}
+        """Return all statistics, including those per message type, as JSON data."""
+        return self._stats() | {"messages": self._metrics.message_stats()}
 
     def render(self, accept: str) -> tuple[bytes, str]:
-        """Return the text and its content type: OpenMetrics where the header ``accept`` names that, else Prometheus' format."""
-        # Not the header itself: the library fails on a version that is no number.
+        """Return the body and content type: OpenMetrics if ``accept`` names it, else the Prometheus text format."""
+        # The header is not passed on, because the library fails on a non-numeric version.
         encode, content_type = choose_encoder(_OPENMETRICS if _OPENMETRICS in accept else "")
         return encode(self._registry), content_type

@@ -1,4 +1,4 @@
-"""A node's port for operators, asked for the cluster as the node knows it."""
+"""HTTP client for a node's admin port."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _TIMEOUT_SECONDS: Final = 5.0
-_ANSWER_MAX_BYTES: Final = 16 * MIB
+_RESPONSE_MAX_BYTES: Final = 16 * MIB
 _OPTIONS: Final = (
     click.option("--admin", default="127.0.0.1:8379", show_default=True, metavar="HOST:PORT", help="Admin port of a node."),
     click.option("--tls", is_flag=True, help="Connect with TLS."),
@@ -38,38 +38,38 @@ class AdminPort:
         self._context = _tls_context(ca, certificate, key) if tls or ca or certificate else None
 
     def status(self) -> dict[str, Any]:
-        """Return the node's `cluster_state.report.status_report`. Raises ConfigurationError if there is no usable answer."""
+        """Return the node's `cluster_state.report.status_report`. Raises ConfigurationError if the request fails."""
         address, context = self._address, self._context
         scheme = "http" if context is None else "https"
-        # A node is asked directly, whatever proxy the environment names.
+        # Ignore any HTTP proxy in the environment.
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         try:
-            with opener.open(f"{scheme}://{address}/status", timeout=_TIMEOUT_SECONDS) as answer:
-                body = answer.read(_ANSWER_MAX_BYTES)
+            with opener.open(f"{scheme}://{address}/status", timeout=_TIMEOUT_SECONDS) as response:
+                body = response.read(_RESPONSE_MAX_BYTES)
         except HTTPError as error:
             with error:
                 raise ConfigurationError(f"{address} answers {_reason(error)}") from None
         except (URLError, HTTPException, OSError) as error:
             reason = error.reason if isinstance(error, URLError) else error
-            hint = "" if context is not None else ", or --tls where the port has TLS"
+            hint = "" if context is not None else ", or --tls if it uses TLS"
             raise ConfigurationError(
-                f"no node answers at {address}: {reason}; give the port for operators with --admin HOST:PORT{hint}"
+                f"no node answers at {address}: {reason}; give the admin port with --admin HOST:PORT{hint}"
             ) from None
         report = _decoded(body)
         if "members" not in report:
-            raise ConfigurationError(f"what answers at {address} is no port for operators of a node")
+            raise ConfigurationError(f"what answers at {address} is not the admin port of a node")
         return report
 
 
 def admin_options(function: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the options that say which port is asked, and how."""
+    """Add the options that select the admin port and its TLS files."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function
 
 
 def names_of(report: dict[str, Any]) -> dict[int, str]:
-    """Return what members are called, by id."""
+    """Return the member names by id."""
     return {member["id"]: member["name"] or str(member["id"]) for member in report["members"]}
 
 
@@ -92,5 +92,5 @@ def _decoded(body: bytes) -> dict[str, Any]:
 
 
 def _reason(error: HTTPError) -> str:
-    said = _decoded(error.read(_ANSWER_MAX_BYTES)).get("error")
-    return f"{error.code}: {said}" if said else f"{error.code} {error.reason}"
+    message = _decoded(error.read(_RESPONSE_MAX_BYTES)).get("error")
+    return f"{error.code}: {message}" if message else f"{error.code} {error.reason}"

@@ -1,4 +1,4 @@
-"""``hypercache certs``: the certificates of a cluster, from an authority of its own."""
+"""``hypercache certs``: a private CA and the certificates of a cluster."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ ca = {ca}
 """
 
 _CLIENT_SETTINGS: Final = """\
-For a port that asks clients for certificates, into the nodes' TOML:
+To require client certificates, add to each node's configuration:
 
 [resp_tls]
 ca = {ca}
@@ -82,7 +82,7 @@ def ca(directory: Path, force: bool, days: int, name: str) -> None:
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
     click.echo(f"{files[0]}: every node and client needs it (cluster_tls.ca, resp_tls.ca, admin_tls.ca)")
-    click.echo(f"{files[1]}: whoever has it can make members of the cluster; keep it off the nodes")
+    click.echo(f"{files[1]}: anyone who has it can issue member certificates; keep it off the nodes")
     click.echo(f"Next: hypercache certs node --dir {directory} --cluster ID --node ID")
 
 
@@ -107,7 +107,7 @@ def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts
         certificate, key = _write(directory, f"node-{node}", issued, force=force)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
-    click.echo(f"node {node} of cluster {cluster}: {certificate}, {key}, until {_shown(issued)}\n")
+    click.echo(f"node {node} of cluster {cluster}: {certificate}, {key}, until {_expiry_date(issued)}\n")
     names = {"certificate": certificate, "key": key, "ca": directory / f"{_CA}.pem"}
     click.echo(_NODE_SETTINGS.format(node=node, cluster=cluster, **_quoted(names)), nl=False)
 
@@ -124,13 +124,13 @@ def client(directory: Path, force: bool, days: int, name: str) -> None:
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
     authority = directory / f"{_CA}.pem"
-    click.echo(f"client {name}: {certificate}, {key}, until {_shown(issued)}")
+    click.echo(f"client {name}: {certificate}, {key}, until {_expiry_date(issued)}")
     click.echo(f"It connects with, for example: redis-cli --tls --cert {certificate} --key {key} --cacert {authority}\n")
     click.echo(_CLIENT_SETTINGS.format(**_quoted({"ca": authority})), nl=False)
 
 
 def _authority(directory: Path) -> Authority:
-    """Return the authority in a directory. Raises ConfigurationError where there is none, or it is damaged."""
+    """Load the CA from a directory. Raises ConfigurationError if it is missing or corrupt."""
     try:
         issued = Issued(*((directory / f"{_CA}.{suffix}").read_bytes() for suffix in ("pem", "key")))
     except FileNotFoundError:
@@ -143,9 +143,9 @@ def _authority(directory: Path) -> Authority:
 def _write(directory: Path, name: str, issued: Issued, *, force: bool) -> tuple[Path, Path]:
     """Write a certificate and its key; return the files. Raises ConfigurationError if one exists or cannot be written."""
     certificate, key = directory / f"{name}.pem", directory / f"{name}.key"
-    taken = [path for path in (certificate, key) if path.exists()]
-    if taken and not force:
-        raise ConfigurationError(f"{taken[0]} is there already, and stays as it is; give --force to replace it")
+    existing = [path for path in (certificate, key) if path.exists()]
+    if existing and not force:
+        raise ConfigurationError(f"{existing[0]} already exists; use --force to replace it")
     try:
         directory.mkdir(parents=True, exist_ok=True)
         _replace(key, issued.key, 0o600)
@@ -156,23 +156,23 @@ def _write(directory: Path, name: str, issued: Issued, *, force: bool) -> tuple[
 
 
 def _replace(path: Path, data: bytes, mode: int) -> None:
-    """Write a file beside and rename it: a node that reads it finds the old or the new one, whole."""
-    # Made for its owner alone; it never stands open, not even for a moment.
-    descriptor, beside = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    """Replace a file atomically, so that a running node reads either the old or the new one."""
+    # mkstemp creates the file with mode 600, so a key is never readable by others.
+    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             os.fchmod(file.fileno(), mode)
-        Path(beside).replace(path)
+        Path(temporary).replace(path)
     except BaseException:
-        Path(beside).unlink(missing_ok=True)
+        Path(temporary).unlink(missing_ok=True)
         raise
 
 
-def _shown(issued: Issued) -> str:
+def _expiry_date(issued: Issued) -> str:
     return f"{datetime.fromtimestamp(issued.valid_to, UTC):%Y-%m-%d}"
 
 
 def _quoted(files: dict[str, Path]) -> dict[str, str]:
-    """Return paths as TOML has them; JSON's texts are TOML's as well."""
+    """Return the paths as TOML strings; JSON strings are valid TOML."""
     return {name: json.dumps(str(path.resolve())) for name, path in files.items()}

@@ -1,4 +1,4 @@
-"""``hypercache inspect``, ``encode`` and ``schema``: frames as text and back."""
+"""``hypercache inspect``, ``encode`` and ``schema``: convert frames to text and back."""
 
 from __future__ import annotations
 
@@ -32,24 +32,24 @@ def _chunks(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _unhexed(file: BinaryIO) -> Iterator[bytes]:
-    """Yield the bytes of hex digits; white space counts for nothing."""
-    left = ""
+    """Decode hex input, ignoring white space."""
+    leftover = ""
     try:
         for line in lines_of(file, _INPUT):
-            digits = left + "".join(line.split())
-            whole = len(digits) & ~1
-            left = digits[whole:]
-            yield bytes.fromhex(digits[:whole])
+            digits = leftover + "".join(line.split())
+            even = len(digits) & ~1
+            leftover = digits[even:]
+            yield bytes.fromhex(digits[:even])
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
     except ValueError as error:
         raise click.ClickException(f"the input is not hex: {error}") from None
-    if left:
+    if leftover:
         raise click.ClickException("the input has an odd number of hex digits")
 
 
 def _show(chunks: Iterable[bytes], schema: Schema, as_lines: bool) -> bool:
-    """Print every row; return whether all was sound."""
+    """Print every row; return whether all input was valid."""
     inspection = Inspection(chunks, schema)
     for row in inspection.rows():
         if as_lines:
@@ -69,7 +69,7 @@ def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> N
 
     FILE defaults to standard input. Exits with 1 if any byte is not part of a valid frame.
     """
-    sound = True
+    valid = True
     known = understood()
     if is_capture:
         try:
@@ -78,10 +78,10 @@ def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> N
             raise click.ClickException(str(error)) from None
         for (source, target), data in streams.items():
             click.echo(json.dumps({"stream": {"from": source, "to": target}}) if as_lines else f"Stream {source} > {target}\n")
-            sound &= _show([data], known, as_lines)
+            valid &= _show([data], known, as_lines)
     else:
-        sound = _show(_unhexed(file) if is_hex else _chunks(file), known, as_lines)
-    raise SystemExit(0 if sound else 1)
+        valid = _show(_unhexed(file) if is_hex else _chunks(file), known, as_lines)
+    raise SystemExit(0 if valid else 1)
 
 
 @click.command()

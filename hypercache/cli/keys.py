@@ -1,4 +1,4 @@
-"""``hypercache keygen``: the keys that nodes authenticate with."""
+"""``hypercache keygen``: HMAC keys for node authentication."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ _ROTATION: Final = """\
 To rotate:
 1. Before {begin} put the new file in the old one's place at every node that has it. It is read within a second;
    nothing restarts.
-2. From then on new links use the new key. The old one is good until it ends; then links are made anew with the new one.
-3. When the old key has ended, take its line out.
+2. From then on new links use the new key. The old one is valid until it expires; its links are then renewed.
+3. When the old key has ended, remove its line.
 """
 
 
 @click.command()
 @click.argument("file", type=HomePath(dir_okay=False, path_type=Path))
 @click.option(
-    "--node", type=click.IntRange(0, (1 << 64) - 1), default=ANY_NODE, help="The node that the key is bound to; 0: all share it."
+    "--node", type=click.IntRange(0, (1 << 64) - 1), default=ANY_NODE, help="Bind the key to this node id; 0 for a shared key."
 )
 @click.option(
     "--days",
@@ -68,15 +68,15 @@ To rotate:
     metavar="DATE",
     help="Start of validity: 2027-01-01 or 2027-01-01T12:00:00Z. [default: now; within a day if it replaces a key]",
 )
-@click.option("--id", "key_id", metavar="NAME", help="The key's name, which is no secret. [default: made from its date]")
+@click.option("--id", "key_id", metavar="NAME", help="Key id; not secret. [default: derived from the date]")
 def keygen(file: Path, node: int, days: int, begin: str | None, key_id: str | None) -> None:
     """Generate an HMAC key and append it to a key file.
 
     FILE is created if it does not exist.
     """
     try:
-        held = held_keys(file)
-        valid_from = _begin(held, node, time.time()) if begin is None else _seconds(begin)
+        keyring = held_keys(file)
+        valid_from = _begin(keyring, node, time.time()) if begin is None else _seconds(begin)
         name = key_id if key_id is not None else f"{instant(valid_from)[:10]}-{secrets.token_hex(2)}"
         credential = NodeCredential(name, node, secrets.token_bytes(KEY_BYTES), valid_from, valid_from + days * _DAY_SECONDS)
         total = len(add_key(file, credential))
@@ -85,19 +85,19 @@ def keygen(file: Path, node: int, days: int, begin: str | None, key_id: str | No
     whose = f"node {node}" if node else "any member"
     click.echo(f"key {name} for {whose}, from {instant(credential.valid_from)} to {instant(credential.valid_to)}")
     click.echo(f"{file} holds {total} {'key' if total == 1 else 'keys'}\n")
-    if held.of_node(node):
+    if keyring.of_node(node):
         click.echo(_ROTATION.format(begin=instant(valid_from)), nl=False)
     else:
         click.echo(_BOUND.format(node=node) if node else _SHARED)
         click.echo(_SETTINGS.format(file=json.dumps(str(file.resolve()))), nl=False)
 
 
-def _begin(held: Keyring, node: int, now: float) -> float:
-    """Return when a key should begin, in Unix seconds: now, or where it follows others, when all nodes can have it.
+def _begin(keyring: Keyring, node: int, now: float) -> float:
+    """Return the Unix time at which a new key starts: now, or, if it replaces a key, late enough to distribute it.
 
-    The last key must be valid for a while then, or its links would end at the moment in which they should be made anew.
+    The old key must still be valid for a while then, or its links would expire just when they are to be renewed.
     """
-    latest = max((each.valid_to for each in (*held.of_node(node), *held.of_node(ANY_NODE))), default=now)
+    latest = max((each.valid_to for each in (*keyring.of_node(node), *keyring.of_node(ANY_NODE))), default=now)
     return float(int(now + min(max(latest - now, 0) / 2, CREDENTIAL_LEAD_SECONDS)))
 
 
@@ -105,7 +105,7 @@ def _seconds(text: str) -> float:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise ConfigurationError(f"{text!r} is no date; write 2027-01-01 or 2027-01-01T12:00:00Z") from None
+        raise ConfigurationError(f"{text!r} is not a date; write 2027-01-01 or 2027-01-01T12:00:00Z") from None
     if moment.tzinfo is None:
         if len(text) != len("2027-01-01"):
             raise ConfigurationError(f"{text!r} has no time zone; end it with Z for UTC")

@@ -10,7 +10,7 @@ from hypercache.config.saved_text import at_home
 
 
 class HomePath(click.Path):
-    """A path whose ``~`` is the home directory: shells leave it alone in ``--ca=~/ca.pem``."""
+    """A path in which ``~`` is expanded. Shells do not expand it in ``--ca=~/ca.pem``."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the path."""

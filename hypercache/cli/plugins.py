@@ -1,4 +1,4 @@
-"""``hypercache plugins``: which plug-ins there are, and what is wrong with those that cannot be used."""
+"""``hypercache plugins``: lists the plug-ins and their errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypercache.wire import Schema
 
 
 def understood() -> Schema:
-    """Return the messages that HyperCache and its plug-ins declare; those that cannot be used are named on standard error."""
+    """Return the schema of the built-in and plug-in messages. Plug-ins that fail to load are reported on standard error."""
     plugins = load_plugins(PluginSettings())
     for plugin in plugins.failed:
         click.echo(complaint(plugin), err=True)
@@ -28,7 +28,7 @@ def plugins_command(file: str | None, overrides: tuple[str, ...], as_json: bool)
     Exits with 1 if a plug-in fails to load.
     """
     settings = read(file, overrides).settings
-    # All are to be listed, also where a node would refuse to start for one of them.
+    # List all of them, even if a strict node would refuse to start.
     plugins = load_plugins(msgspec.structs.replace(settings.plugins, strict=False))
     if as_json:
         listed = {"found": plugins.found, "disabled": plugins.disabled, "failed": plugins.failed}
@@ -39,7 +39,7 @@ def plugins_command(file: str | None, overrides: tuple[str, ...], as_json: bool)
 
 
 def as_text(plugins: Plugins) -> str:
-    """Return the list of plug-ins for a reader: two lines each, three where one cannot be used."""
+    """Format the list: two lines per plug-in, and a third with the error of a failed one."""
     lines: list[str] = []
     for state, group in (("used", plugins.found), ("disabled", plugins.disabled), ("FAILED", plugins.failed)):
         for plugin in group:

@@ -1,4 +1,4 @@
-"""``hypercache rebalance``: the plan that changes the ring, and how far it is."""
+"""``hypercache rebalance``: progress of the current rebalancing plan."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ _PAUSE_SECONDS: Final = 1.0
 @click.option("--watch", is_flag=True, help="Keep updating until rebalancing has finished.")
 @click.option("--every", type=click.FloatRange(0.01), default=_PAUSE_SECONDS, show_default=True, help="Seconds between updates.")
 def rebalance(watch: bool, every: float, **port: Any) -> None:
-    """Show the progress of rebalancing.
+    """Show the progress of rebalancing; with --watch, until it has finished.
 
     Only the leader knows the progress of all members.
     """
     console = Console()
     try:
-        asked = AdminPort(**port)
-        report = asked.status()
+        admin = AdminPort(**port)
+        report = admin.status()
         plan = report["plan"]
         if plan is None:
-            console.print(f"no plan is under way; {ring_in_words(report)}", highlight=False, markup=False)
+            console.print(f"no rebalancing in progress; {ring_in_words(report)}", highlight=False, markup=False)
             return
         console.print(f"plan {plan['index']}: {plan['reason']}", highlight=False, markup=False)
         with _bars(console) as bars:
-            shown = _Shown(bars)
+            shown = _ProgressBars(bars)
             shown.take(report)
             while watch and report["plan"] is not None and report["plan"]["index"] == plan["index"]:
                 time.sleep(every)
-                report = asked.status()
+                report = admin.status()
                 shown.take(report)
         if watch:
             console.print(_end_of(plan, report), highlight=False, markup=False)
@@ -47,7 +47,7 @@ def rebalance(watch: bool, every: float, **port: Any) -> None:
 
 
 def ring_in_words(report: dict[str, Any]) -> str:
-    """Return who holds slots, by which weights."""
+    """Return the ring's version, members and weights in one line."""
     names = names_of(report)
     shares = ", ".join(f"{names.get(each['id'], str(each['id']))} ({each['vnodes']})" for each in report["ring"])
     return f"ring version {report['ring_version']}: {shares or 'nobody'}"
@@ -55,8 +55,8 @@ def ring_in_words(report: dict[str, Any]) -> str:
 
 def _end_of(plan: dict[str, Any], report: dict[str, Any]) -> str:
     if report["ring"] == plan["target"]:
-        return f"plan {plan['index']} is carried out; {ring_in_words(report)}"
-    return f"plan {plan['index']} was given up; {ring_in_words(report)}"
+        return f"plan {plan['index']} finished; {ring_in_words(report)}"
+    return f"plan {plan['index']} was abandoned; {ring_in_words(report)}"
 
 
 def _bars(console: Console) -> Progress:
@@ -64,15 +64,15 @@ def _bars(console: Console) -> Progress:
     return Progress(*columns, TextColumn("{task.fields[moved]}"), TimeElapsedColumn(), console=console)
 
 
-class _Shown:
-    """The bars of a plan: one a node that gains slots."""
+class _ProgressBars:
+    """Progress bars: one per node that gains slots."""
 
     def __init__(self, bars: Progress) -> None:
         self._bars = bars
         self._tasks: dict[int, Any] = {}
 
     def take(self, report: dict[str, Any]) -> None:
-        """Show how far a plan is; of one that is over the last figures stay."""
+        """Update the bars. After the plan has ended, they keep their last values."""
         names = names_of(report)
         for each in report["plan"]["progress"] if report["plan"] is not None else ():
             node_id = each["id"]

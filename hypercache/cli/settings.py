@@ -21,14 +21,14 @@ _SETTINGS_OPTIONS: Final = (
 
 
 def settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options that `read` takes."""
+    """Add the options that `read` takes."""
     for option in reversed(_SETTINGS_OPTIONS):
         command = option(command)
     return command
 
 
 def read(file: str | None, overrides: tuple[str, ...]) -> Reading:
-    """Return the settings that a node would have with these options here. Raises ClickException if they are invalid."""
+    """Return the settings that a node would have on this machine. Raises ClickException if they are invalid."""
     reading = read_settings(file, overrides, environment=os.environ)
     for remark in reading.remarks:
         click.echo(remark, err=True)
@@ -56,16 +56,16 @@ def validate(file: str, role: str) -> None:
 
     Exits with 1 if a node could not start with it.
     """
-    # All that a node consists of: other commands need not wait for it.
+    # Imported late: this loads all of a node's modules, which other commands do not need.
     from twisted.internet import reactor
 
     from hypercache.roles.settings.validation import faults_of, warnings_of
 
     reading = read_settings(file, environment=os.environ)
-    faults = faults_of(reading, role, reactor)
-    for line in (*reading.remarks, *faults):
+    errors = faults_of(reading, role, reactor)
+    for line in (*reading.remarks, *errors):
         click.echo(line, err=True)
-    if faults:
+    if errors:
         raise SystemExit(1)
     for line in warnings_of(reading, role):
         click.echo(f"warning: {line}", err=True)

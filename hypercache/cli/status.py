@@ -1,4 +1,4 @@
-"""``hypercache status``: the cluster as one of its nodes knows it."""
+"""``hypercache status``: the cluster as seen by one node."""
 
 from __future__ import annotations
 
@@ -65,24 +65,24 @@ def show(report: dict[str, Any], console: Console) -> None:
     leader = names.get(report["leader"], str(report["leader"])) if report["leader"] else "none known"
     console.print(f"cluster {report['cluster_id']}, ring version {report['ring_version']}", highlight=False)
     console.print(f"leader {leader}, term {node['term']}", highlight=False, markup=False)
-    told = f"told by {node['name'] or node['id']}: commit {node['commit']}, applied {node['applied']}"
-    console.print(told, highlight=False, markup=False)
+    source = f"reported by {node['name'] or node['id']}: commit {node['commit']}, applied {node['applied']}"
+    console.print(source, highlight=False, markup=False)
     if node["disk_full"]:
         console.print("its disk is full: it takes no part in decisions", style="red", highlight=False)
-    _show_whole(_members(report["members"], names), console)
+    _print_table(_members(report["members"], names), console)
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
     if report["stores"]:
-        _show_whole(_stores(report["stores"], report["replicas"]), console)
+        _print_table(_stores(report["stores"], report["replicas"]), console)
     if report["ring"]:
-        _show_whole(_ring(report, names), console)
+        _print_table(_ring(report, names), console)
     if report["plan"] is not None:
         console.print(f"plan {report['plan']['index']} is under way: {report['plan']['reason']}", highlight=False, markup=False)
 
 
-def _show_whole(table: Table, console: Console) -> None:
-    """Print a table as wide as it is: an id or an address that is cut short is none."""
+def _print_table(table: Table, console: Console) -> None:
+    """Print a table at its full width: a truncated id or address is useless."""
     console.width = max(console.width, console.measure(table, options=console.options.update(width=_WIDEST)).maximum)
     console.print(table)
 
@@ -103,19 +103,19 @@ def _members(members: list[dict[str, Any]], names: dict[int, str]) -> Table:
 
 
 def _ring(report: dict[str, Any], names: dict[int, str]) -> Table:
-    """Return who holds slots, and who is to by the plan that is under way."""
+    """Return the table of the ring's members, with their weights now and after the current plan."""
     members = {member["id"]: member for member in report["members"]}
     plan = report["plan"] or {"target": report["ring"], "progress": []}
     now = {each["id"]: each["vnodes"] for each in report["ring"]}
-    behind = {each["id"]: each["vnodes"] for each in plan["target"]}
+    planned = {each["id"]: each["vnodes"] for each in plan["target"]}
     progress = {each["id"]: f"{each['slots_done']} of {each['slots_total']}" for each in plan["progress"]}
-    table = Table("ring", "vnodes", "planned", "slots", "level", "gained", box=None, pad_edge=False)
-    for node_id in sorted(now | behind):
+    table = Table("ring", "vnodes", "planned", "slots", "in sync", "gained", box=None, pad_edge=False)
+    for node_id in sorted(now | planned):
         member = members.get(node_id, {"slots": None, "level": False})
         table.add_row(
             Text(names.get(node_id, str(node_id))),
             str(now.get(node_id, 0)),
-            str(behind.get(node_id, 0)),
+            str(planned.get(node_id, 0)),
             "-" if member["slots"] is None else str(member["slots"]),
             {True: "yes", False: "no", None: "unknown"}[member["level"]],
             progress.get(node_id, "-"),

@@ -1,7 +1,7 @@
-"""The settings: what there is, and how files, the environment and options become them.
+"""Settings: their declarations, and how they are read from files, the environment and options.
 
-`load_settings` makes settings of a text. What a process is started with goes through `read_settings`, which also says where each
-value was written, and names all that is wrong at once.
+`load_settings` parses a TOML string. `read_settings` reads all sources for a process, records the origin of each value, and reports
+all errors at once.
 """
 
 from hypercache.config.reading import Reading, given_settings, load_settings, names_in, read_settings

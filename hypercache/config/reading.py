@@ -1,4 +1,4 @@
-"""Settings out of all the places where they may be written: options count more than the environment, that more than the file."""
+"""Reads settings from all sources. Options override the environment, which overrides the file."""
 
 from __future__ import annotations
 
@@ -22,40 +22,40 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 VARIABLE: Final = "HYPERCACHE_"
-"""What the names of environment variables begin with."""
+"""The prefix of environment variables."""
 
 _FILE: Final = "HYPERCACHE_CONFIG"
-"""The variable that names the file with the settings."""
+"""The variable that names the configuration file."""
 
 _NO_SETTINGS: Final = frozenset((_FILE, "HYPERCACHE_PURE"))
 
-_OF_KUBERNETES: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)\w*)?)")
-"""Variables that every container gets for a service that is called hypercache."""
+_KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)\w*)?)")
+"""Variables that Kubernetes sets in every container if a service is named hypercache."""
 
-_ALIKE: Final = 0.8
+_MIN_SIMILARITY: Final = 0.8
 _IN_FILE, _IN_ENVIRONMENT, _OPTION = range(3)
 _SETTING: Final = re.compile(r"\b[a-z_]+\.[a-z_]+\b")
 
 
 class Written(msgspec.Struct, frozen=True):
-    """A value as somebody wrote it."""
+    """An unparsed value and its origin."""
 
-    value: Any  # as TOML has it, or a text
-    place: str  # where it stands, for errors: ``node.toml:5``, ``--set``; empty where there is nothing to say
-    rank: int  # how much it counts: the file least, options most
+    value: Any  # a TOML value, or a string
+    place: str  # the origin for errors: ``node.toml:5``, ``--set``; may be empty
+    rank: int  # precedence: lowest for the file, highest for options
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """Settings, and what there is to say of them."""
+    """The result of reading settings."""
 
-    settings: Settings  # where a value is at fault they have the default
-    origins: Mapping[str, str] = {}  # by setting, where its value stands; what has its default is not among them
-    faults: tuple[str, ...] = ()  # what is wrong, a line each
-    misread: frozenset[str] = frozenset()  # the settings that the faults are about
-    remarks: tuple[str, ...] = ()  # what is odd, and stops nobody
+    settings: Settings  # invalid values are replaced by their defaults
+    origins: Mapping[str, str] = {}  # the origin of each setting that does not have its default
+    faults: tuple[str, ...] = ()  # one error per line
+    misread: frozenset[str] = frozenset()  # the settings that have errors
+    remarks: tuple[str, ...] = ()  # warnings that do not prevent a start
 
     def placed(self, fault: str) -> str:
-        """Return a fault that was found later behind the place of the first setting that it names, or of one in that section."""
+        """Prefix a later error with the origin of the first setting that it names, or of another one in that section."""
         named = names_in(fault)
         sections = tuple(f"{name.partition('.')[0]}." for name in named)
         near = [name for name in self.origins if name.startswith(sections)]
@@ -64,20 +64,20 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 def names_in(text: str) -> list[str]:
-    """Return the settings that a text names, in its order."""
+    """Return the settings that a text mentions, in order."""
     return [name for name in _SETTING.findall(text) if name in setting_names()]
 
 
 def load_settings(text: str = "", overrides: Iterable[str] = ()) -> Settings:
-    """Return the settings of a TOML text and of overrides.
+    """Parse a TOML string and apply overrides.
 
-    Missing settings have their defaults. Overrides are ``section.key=value`` each; later ones win. Raises ConfigurationError for
-    unknown, ill-typed or out-of-range settings; the text lists all of them.
+    Missing settings have their defaults. Each override is ``section.key=value``; later ones win. Raises a ConfigurationError that
+    lists all unknown, mistyped and out-of-range settings.
     """
-    draft = _Draft()
-    draft.add_text(text, "")
-    draft.add_overrides(overrides, "")
-    reading = draft.settled()
+    collector = _Collector()
+    collector.add_text(text, "")
+    collector.add_overrides(overrides, "")
+    reading = collector.settled()
     if reading.faults:
         raise ConfigurationError("\n".join(reading.faults))
     return reading.settings
@@ -90,34 +90,34 @@ def read_settings(
     environment: Mapping[str, str] = MappingProxyType({}),
     options: Iterable[tuple[str, str, str]] = (),
 ) -> Reading:
-    """Return the settings that a process is started with.
+    """Read the settings for a process.
 
-    ``file`` is the path of a TOML file, by default the one that ``HYPERCACHE_CONFIG`` names. ``overrides`` come from ``--set``:
-    ``section.key=value`` each, later ones win. ``options`` outrank all else: triples of option, setting and value.
+    ``file`` is the path of a TOML file, by default the one in ``HYPERCACHE_CONFIG``. ``overrides`` are the ``section.key=value``
+    arguments of ``--set``; later ones win. ``options`` are triples of option, setting and value, and override everything else.
     """
-    draft = _Draft()
+    collector = _Collector()
     path = file if file is not None else environment.get(_FILE, "")
     if path:
-        draft.add_file(path)
-    draft.add_environment(environment)
-    draft.add_overrides(overrides, "--set")
+        collector.add_file(path)
+    collector.add_environment(environment)
+    collector.add_overrides(overrides, "--set")
     for option, name, value in options:
-        draft.add(name, Written(value, option, _OPTION))
-    return draft.settled()
+        collector.add(name, Written(value, option, _OPTION))
+    return collector.settled()
 
 
 def given_settings(values: Mapping[str, Any], file: str | None = None) -> Reading:
-    """Return the settings that a program gives.
+    """Read the settings of an embedded node.
 
-    ``values`` go by name, ``{"memory.maxmemory": "1gb"}``, and may be numbers, paths or lists of texts. They outrank the TOML
-    ``file``.
+    ``values`` maps names to strings, numbers, paths or lists of strings, as in ``{"memory.maxmemory": "1gb"}``. They override the
+    TOML ``file``.
     """
-    draft = _Draft()
+    collector = _Collector()
     if file is not None:
-        draft.add_file(file)
+        collector.add_file(file)
     for name, value in values.items():
-        draft.add(name, Written(_plain(value), "", _OPTION))
-    return draft.settled()
+        collector.add(name, Written(_plain(value), "", _OPTION))
+    return collector.settled()
 
 
 def _plain(value: Any) -> Any:
@@ -126,61 +126,61 @@ def _plain(value: Any) -> Any:
     return [_plain(each) for each in value] if isinstance(value, tuple | list) else value
 
 
-class _Draft:
-    """Settings while they are gathered, from what counts least to what counts most."""
+class _Collector:
+    """Collects values from the sources, in ascending order of precedence."""
 
     def __init__(self) -> None:
         self._written: dict[str, Written] = {}
-        self._faults: list[str] = []
-        self._remarks: list[str] = []
+        self._errors: list[str] = []
+        self._warnings: list[str] = []
         self._misread: set[str] = set()
 
     def add(self, name: str, written: Written) -> None:
-        """Take a value, unless there is no such setting."""
+        """Add a value, or an error if the setting is unknown."""
         if name in setting_names():
             self._written[name] = written
         else:
-            self._complain(written.place, f"unknown setting {name}{_nearest(name)}")
+            self._add_error(written.place, f"unknown setting {name}{_suggestion(name)}")
 
     def add_file(self, path: str) -> None:
         try:
             text = read_text(path, "the configuration file")
         except ConfigurationError as error:
-            self._faults.append(str(error))
+            self._errors.append(str(error))
         else:
             self.add_text(text, path)
 
     def add_text(self, text: str, source: str) -> None:
         found, faults = statements(text)
         for fault in faults:
-            self._complain(_place(source, fault.line), fault.reason, fault.name)
+            self._add_error(_place(source, fault.line), fault.reason, fault.name)
         for each in found:
             place = _place(source, each.line)
             if "." in each.name:
                 self.add(each.name, Written(each.value, place, _IN_FILE))
             else:
-                self._complain(place, f"{each.name!r} stands outside of any section{_nearest(each.name)}")
+                self._add_error(place, f"{each.name!r} is outside of any section{_suggestion(each.name)}")
 
     def add_environment(self, environment: Mapping[str, str]) -> None:
-        """Take what variables say; an empty one says nothing."""
+        """Add the environment variables. Empty ones are ignored."""
         settings = {f"{VARIABLE}{name.replace('.', '_').upper()}": name for name in setting_names()}
         for variable, value in environment.items():
             if not value or not variable.startswith(VARIABLE) or variable in _NO_SETTINGS:
                 continue
             if variable in settings:
                 self.add(settings[variable], Written(value, variable, _IN_ENVIRONMENT))
-            elif not _OF_KUBERNETES.fullmatch(variable):
-                hint = did_you_mean(variable, settings, _ALIKE)
-                self._remarks.append(f"the environment variable {variable} is no setting{hint}")
+            elif not _KUBERNETES_VARIABLE.fullmatch(variable):
+                hint = did_you_mean(variable, settings, _MIN_SIMILARITY)
+                self._warnings.append(f"the environment variable {variable} is not a setting{hint}")
 
     def add_overrides(self, overrides: Iterable[str], place: str) -> None:
-        """Take ``section.key=value`` each."""
+        """Add ``section.key=value`` overrides."""
         for override in overrides:
             name, equals, value = override.partition("=")
             if equals:
                 self.add(name.strip().lower().replace("-", "_"), Written(value.strip(), place, _OPTION))
             else:
-                self._faults.append(f"{override!r} is no override; write section.key=value")
+                self._errors.append(f"{override!r} is not an override; write section.key=value")
 
     def settled(self) -> Reading:
         for name in secret_names():
@@ -191,20 +191,20 @@ class _Draft:
             try:
                 sections.setdefault(section, {})[key] = typed(name, setting_names()[name], written.value)
             except ConfigurationError as error:
-                self._complain(written.place, str(error))
+                self._add_error(written.place, str(error))
         defaults = Settings()
         changed = {section: replace(getattr(defaults, section), **content) for section, content in sections.items()}
         origins = {name: written.place for name, written in self._written.items()}
-        return Reading(replace(defaults, **changed), origins, tuple(self._faults), frozenset(self._misread), tuple(self._remarks))
+        return Reading(replace(defaults, **changed), origins, tuple(self._errors), frozenset(self._misread), tuple(self._warnings))
 
     def _read_secret(self, name: str) -> None:
-        """Read a secret that stands in a file of its own, unless what counts more says it outright."""
-        said, in_file = self._written.get(name), self._written.get(f"{name}_file")
+        """Read a secret from its file, unless a source with higher precedence gives the secret directly."""
+        direct, in_file = self._written.get(name), self._written.get(f"{name}_file")
         if in_file is None or not in_file.value:
             return
-        if said is not None and said.value and said.rank >= in_file.rank:
-            if said.rank == in_file.rank:
-                self._complain(in_file.place, f"{name}_file gives what {name} says already{_at(said.place)}; leave one of them")
+        if direct is not None and direct.value and direct.rank >= in_file.rank:
+            if direct.rank == in_file.rank:
+                self._add_error(in_file.place, f"{name}_file gives what {name} says already{_at(direct.place)}; remove one of them")
             del self._written[f"{name}_file"]
             return
         try:
@@ -213,15 +213,15 @@ class _Draft:
             # Spaces are part of a secret, but a further line of spaces is blank.
             secret, *others = [line for line in lines if line.strip()] or lines or [""]
             if not secret or others:
-                refuse(f"{name}_file", path, "must hold the secret alone, in one line")
+                refuse(f"{name}_file", path, "must contain only the secret, on one line")
         except ConfigurationError as error:
-            self._complain(in_file.place, str(error), name)
+            self._add_error(in_file.place, str(error), name)
             del self._written[f"{name}_file"]
         else:
             self._written[name] = Written(secret, in_file.place, in_file.rank)
 
-    def _complain(self, place: str, reason: str, name: str = "") -> None:
-        self._faults.append(f"{place}: {reason}" if place else reason)
+    def _add_error(self, place: str, reason: str, name: str = "") -> None:
+        self._errors.append(f"{place}: {reason}" if place else reason)
         self._misread.update((name, *names_in(reason)))
 
 
@@ -233,8 +233,8 @@ def _at(place: str) -> str:
     return f" ({place})" if place else ""
 
 
-def _nearest(name: str) -> str:
-    """Return the end of an error that names a setting that looks alike, or is called so in another section."""
+def _suggestion(name: str) -> str:
+    """Return an error suffix that suggests a similar setting, or one with the same key in another section."""
     names = setting_names()
     key = name.rpartition(".")[2]
     return did_you_mean(name, names) or did_you_mean(name, [full for full in names if full.partition(".")[2] == key])

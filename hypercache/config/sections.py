@@ -29,7 +29,7 @@ class NodeSettings(_Section, frozen=True):
 
 
 class RespSettings(_Section, frozen=True):
-    """``[resp]``: the door for Redis clients."""
+    """``[resp]``: the client port."""
 
     listen: str = "6379"
     advertise: Annotated[str, Spec(advertised=True)] = ""
@@ -51,7 +51,7 @@ class RespSettings(_Section, frozen=True):
 
 
 class RespClusterSettings(_Section, frozen=True):
-    """``[resp_cluster]``: the door for clients of Redis Cluster; what bounds and secures the other one holds here, too."""
+    """``[resp_cluster]``: the port for Redis Cluster clients. The limits and security settings of ``[resp]`` apply to it too."""
 
     listen: str = ""
     advertise: Annotated[str, Spec(advertised=True)] = ""
@@ -93,7 +93,7 @@ class ClusterSettings(_Section, frozen=True):
 
 
 class AdminSettings(_Section, frozen=True):
-    """``[admin]``: the HTTP port for operators."""
+    """``[admin]``: the HTTP admin port."""
 
     listen: str = "8379"
 
@@ -124,7 +124,7 @@ class ReplicationSettings(_Section, frozen=True):
 
 
 class PersistenceSettings(_Section, frozen=True):
-    """``[persistence]``: how a node keeps its own stores over a restart."""
+    """``[persistence]``: the node's own log and snapshots."""
 
     mode: Annotated[str, Spec(choices=("none", "snapshot", "log", "storage"))] = "none"
     fsync: Annotated[str, Spec(choices=("always", "everysec", "no"))] = "everysec"
@@ -135,7 +135,7 @@ class PersistenceSettings(_Section, frozen=True):
 
 
 class StorageSettings(_Section, frozen=True):
-    """``[storage]``: the tier behind the nodes; what a storage node keeps in, and how nodes write to it."""
+    """``[storage]``: the backend of a storage node, and write-behind on cache nodes."""
 
     backend: str = "lmdb"
     url: Annotated[str, Spec(secret=True)] = ""
@@ -148,7 +148,7 @@ class StorageSettings(_Section, frozen=True):
 
 
 class LoadingSettings(_Section, frozen=True):
-    """``[loading]``: where keys come from that are read and are not there; off where no loader is named."""
+    """``[loading]``: read-through for missing keys; off if no loader is named."""
 
     loader: str = ""
     stores: tuple[str, ...] = ("default",)
@@ -161,7 +161,7 @@ class LoadingSettings(_Section, frozen=True):
 
 
 class ProxySettings(_Section, frozen=True):
-    """``[proxy]``: how a proxy reads, what it keeps near, and when it leaves a node alone."""
+    """``[proxy]``: read routing, the near cache and circuit breakers."""
 
     coalesce: bool = True
     near_cache: Annotated[int, Spec(unit="bytes")] = 0
@@ -202,7 +202,7 @@ class SecuritySettings(_Section, frozen=True):
 
 
 class TLSSettings(_Section, frozen=True):
-    """``[cluster_tls]``, ``[resp_tls]``, ``[admin_tls]``: the certificates of one port; TLS is on where there is a certificate."""
+    """``[cluster_tls]``, ``[resp_tls]``, ``[admin_tls]``: TLS for one port; on if a certificate is set."""
 
     certificate: Annotated[str, Spec(path=True)] = ""
     key: Annotated[str, Spec(path=True)] = ""
@@ -220,7 +220,7 @@ class CompressionSettings(_Section, frozen=True):
 
 
 class RateSettings(_Section, frozen=True):
-    """``[rate]``: the token bucket of each link; off where ``per_second`` is 0."""
+    """``[rate]``: the token bucket of each link; off if ``per_second`` is 0."""
 
     per_second: float = 0.0
     burst: Annotated[int, Spec(min=1)] = limits.RATE_BURST_COUNT

@@ -1,4 +1,4 @@
-"""Settings as TOML: read statement by statement, so that each value has its line, and all that is wrong is found at once."""
+"""TOML for settings. It is parsed statement by statement, so that each value has a line number and all errors are found."""
 
 from __future__ import annotations
 
@@ -17,163 +17,163 @@ if TYPE_CHECKING:
     from hypercache.config.sections import Settings
 
 _LINE: Final = re.compile(r"\(at line ([0-9]+), column [0-9]+\)$")
-"""How tomllib's errors end, unless more text might have helped."""
+"""The suffix of a tomllib error. It is absent if the error is at the end of the input."""
 
-_BEGINNING: Final = re.compile(r"\s*(\[[\w\s.'\"-]+\]|['\"]?[\w.-]+['\"]?\s*=)")
+_STATEMENT_START: Final = re.compile(r"\s*(\[[\w\s.'\"-]+\]|['\"]?[\w.-]+['\"]?\s*=)")
 _PLAIN: Final = re.compile(r"\s*([\w.-]+)\s*[=:]\s*(.*?)\s*(?:\s#.*)?")
 _QUOTES: Final = "\"'`´“”„‘’‚«»"
 
 
 class Statement(msgspec.Struct, frozen=True):
-    """A setting that stands in a text."""
+    """One assignment in a TOML text."""
 
-    name: str  # ``section.key``, in small letters; the key alone where no section has begun
-    value: Any  # as TOML has it
-    line: int  # where it begins, from 1
+    name: str  # ``section.key`` in lower case; only the key before the first section
+    value: Any  # the TOML value
+    line: int  # the first line, from 1
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """What is no TOML."""
+    """A syntax error."""
 
-    line: int  # where, from 1
+    line: int  # from 1
     reason: str
-    name: str = ""  # the setting that was meant, as far as that can be told
+    name: str = ""  # the setting concerned, if it can be determined
 
 
 def statements(text: str) -> tuple[list[Statement], list[Fault]]:
-    """Return what a text says, and what in it is wrong."""
+    """Return the statements of a text, and its errors."""
     found: list[Statement] = []
-    faults: list[Fault] = []
+    errors: list[Fault] = []
     lines: dict[str, int] = {}
     section = ""
     for line, content in _parts(text):
         if isinstance(content, Fault):
-            faults.append(Fault(line, content.reason, f"{section}.{content.name}"))
+            errors.append(Fault(line, content.reason, f"{section}.{content.name}"))
             continue
         if isinstance(content, str):
             section = content
-            said = [Statement(f"[{section}]", None, line)]
+            parsed = [Statement(f"[{section}]", None, line)]
         else:
-            said = [Statement(name, value, line) for name, value in _named(section, content)]
-            found += said
-        for each in said:
+            parsed = [Statement(name, value, line) for name, value in _named(section, content)]
+            found += parsed
+        for each in parsed:
             first = lines.setdefault(each.name, line)
             if first != line:
-                way = "put its settings there" if each.name.startswith("[") else "leave one of them"
-                faults.append(Fault(line, f"{each.name} stands in line {first} already; {way}"))
-    if not faults:
+                advice = "put its settings there" if each.name.startswith("[") else "remove one of them"
+                errors.append(Fault(line, f"{each.name} is already in line {first}; {advice}"))
+    if not errors:
         try:
             tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
-            # What only shows when all is seen together, such as a section that was begun by a dotted key.
+            # Some errors appear only in the whole document, such as a section that a dotted key has already defined.
             at = _LINE.search(str(error))
-            faults.append(Fault(int(at[1]) if at else 1, f"is no TOML: {error}"))
-    return found, faults
+            errors.append(Fault(int(at[1]) if at else 1, f"is not valid TOML: {error}"))
+    return found, errors
 
 
 def _parts(text: str) -> Iterator[tuple[int, Fault | str | dict[str, Any]]]:
-    """Yield each statement's first line, and what it is: a section's name, keys with their values, or no TOML.
+    """Yield the first line of each statement, with a section name, a dict of assignments, or an error.
 
-    A statement is the shortest run of lines that is TOML by itself.
+    A statement is the shortest sequence of lines that is valid TOML by itself.
     """
     lines = text.replace("\r\n", "\n").split("\n")
-    at = 0
-    while at < len(lines):
-        content, end = _statement(lines, at)
-        yield at + 1, content
-        at = end
+    start = 0
+    while start < len(lines):
+        content, end = _statement(lines, start)
+        yield start + 1, content
+        start = end
 
 
-def _statement(lines: list[str], at: int) -> tuple[Fault | str | dict[str, Any], int]:
-    """Return the statement that begins in a line, and the line behind it, both counted from 0."""
+def _statement(lines: list[str], start: int) -> tuple[Fault | str | dict[str, Any], int]:
+    """Return the statement that starts at a line, and the index of the line after it. Both count from 0."""
     reason, wrong = "", len(lines)
-    for end in range(at + 1, len(lines) + 1):
-        source = "\n".join(lines[at:end])
+    for end in range(start + 1, len(lines) + 1):
+        source = "\n".join(lines[start:end])
         try:
             content = tomllib.loads(source)
         except tomllib.TOMLDecodeError as error:
-            # The first says what is wrong with the line; what more lines bring on is no cause.
+            # The first error is the cause; errors that further lines add are consequences.
             reason = reason or str(error).rpartition(" (")[0]
             place = _LINE.search(str(error))
             if place is not None:
-                wrong = at + int(place[1])
+                wrong = start + int(place[1])
                 break
         else:
             return (_section(content) if source.lstrip().startswith("[") else content), end
-    reason += _nearest(lines[at]) if wrong == at + 1 else f"; it does not end, or line {wrong} is wrong"
-    behind = (number for number in range(at + 1, len(lines)) if _BEGINNING.match(lines[number]))
-    return Fault(at + 1, f"{_shown(lines[at])} is no TOML: {reason}", _plain(lines[at].partition("=")[0].strip())), next(
-        behind, len(lines)
-    )
+    reason += _quoting_hint(lines[start]) if wrong == start + 1 else f"; it does not end, or line {wrong} is wrong"
+    following = (number for number in range(start + 1, len(lines)) if _STATEMENT_START.match(lines[number]))
+    return Fault(
+        start + 1, f"{_redacted(lines[start])} is not valid TOML: {reason}", _normalized(lines[start].partition("=")[0].strip())
+    ), next(following, len(lines))
 
 
 def _section(content: dict[str, Any]) -> str:
-    """Return the name of the section that a header begins, with dots where it is one within another."""
+    """Return the name of the section in a header, dotted if it is nested."""
     names = []
     while content:
         [(name, inner)] = content.items()
         names.append(name)
         content = inner if isinstance(inner, dict) else {}
-    return _plain(".".join(names))
+    return _normalized(".".join(names))
 
 
 def _named(section: str, content: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield the settings of a statement by their full names."""
+    """Yield the assignments of a statement with their full names."""
     for key, value in content.items():
         if section:
-            yield f"{section}.{_plain(key)}", value
+            yield f"{section}.{_normalized(key)}", value
         elif isinstance(value, dict):
-            yield from _named(_plain(key), value)
+            yield from _named(_normalized(key), value)
         else:
-            yield _plain(key), value
+            yield _normalized(key), value
 
 
-def _plain(name: str) -> str:
-    """Return a name in the form that all settings have."""
+def _normalized(name: str) -> str:
+    """Normalize a name: lower case, with underscores."""
     return name.lower().replace("-", "_")
 
 
-def _shown(line: str) -> str:
-    """Return a line for an error, without the secret that may stand in it."""
+def _redacted(line: str) -> str:
+    """Return a line for an error message, with any secret hidden."""
     name = line.partition("=")[0].strip()
     return f"{name} = …" if _is_secret(name) else repr(line.strip())
 
 
 def _is_secret(name: str) -> bool:
-    return _plain(name).rpartition(".")[2] in {secret.rpartition(".")[2] for secret in secret_names()}
+    return _normalized(name).rpartition(".")[2] in {secret.rpartition(".")[2] for secret in secret_names()}
 
 
-def _nearest(line: str) -> str:
-    """Return the end of an error that says how a line might have been meant: quotes are missing, or of another kind."""
+def _quoting_hint(line: str) -> str:
+    """Return an error suffix that suggests a fix for missing or wrong quotes."""
     match = _PLAIN.fullmatch(line)
     if match is None:
         return ""
     name, value = match[1], match[2].strip(_QUOTES)
     if _is_secret(name):
         return f'; did you mean {name} = "…"?'
-    for meant in (value.lower(), json.dumps(value, ensure_ascii=False)):
+    for candidate in (value.lower(), json.dumps(value, ensure_ascii=False)):
         try:
-            tomllib.loads(f"{name} = {meant}")
+            tomllib.loads(f"{name} = {candidate}")
         except tomllib.TOMLDecodeError:
             continue
-        return f"; did you mean {name} = {meant}?"
+        return f"; did you mean {name} = {candidate}?"
     return ""
 
 
 def as_toml(settings: Settings, origins: Mapping[str, str] | None = None) -> str:
-    """Return the settings as TOML that loads back to the same. Comments name the ``origins`` of values."""
+    """Return the settings as TOML that loads to the same values. Comments name their ``origins``."""
     lines: list[str] = []
     for section, content in msgspec.to_builtins(settings).items():
         lines.append(f"[{section}]")
         for key, value in content.items():
-            # A secret that stands in a file of its own is read from there.
-            held = "" if content.get(f"{key}_file") else value
+            # A secret that came from a file is not printed.
+            printed = "" if content.get(f"{key}_file") else value
             origin = (origins or {}).get(f"{section}.{key}")
-            lines.append(f"{key} = {_toml(held)}{f'  # {origin}' if origin else ''}")
+            lines.append(f"{key} = {_toml(printed)}{f'  # {origin}' if origin else ''}")
         lines.append("")
     return "\n".join(lines)
 
 
 def _toml(value: Any) -> str:
-    # JSON's texts, numbers, booleans and lists are TOML's as well.
+    # JSON strings, numbers, booleans and lists are also valid TOML.
     return msgspec.json.encode(value).decode()

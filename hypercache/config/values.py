@@ -1,4 +1,4 @@
-"""From what somebody wrote to the value of a setting."""
+"""Parsing and validation of a setting's value."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from hypercache.config.sections import secret_names, setting_specs
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES
 
-_TRUTHS: Final = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
+_BOOLEANS: Final = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 _QUANTITY: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)")
-# As Redis reads them: k is 1000, kb is 1024.
+# As in Redis: k is 1000, kb is 1024.
 _BYTES: Final = {"b": Decimal(1)} | {
     unit: Decimal(base) ** (power + 1)
     for power, letter in enumerate("kmgt")
@@ -33,17 +33,17 @@ _SHOWN_CHARACTERS: Final = 200
 
 
 def typed(name: str, kind: Any, value: Any) -> Any:
-    """Return a value as its setting's type.
+    """Convert a value to the type of its setting.
 
-    The value comes from TOML, or is a text from an option or the environment that is parsed. Raises ConfigurationError if it has
-    the wrong type, is out of range, or could not be sent to other nodes.
+    The value comes from TOML, or is a string from an option or the environment. Raises ConfigurationError if it has the wrong type,
+    is out of range, or is too long to send to other nodes.
     """
     if kind is str:
-        return _text(name, value)
+        return _string(name, value)
     if get_args(kind):
-        return _texts(name, value)
+        return _strings(name, value)
     if kind is bool:
-        return _truth(name, value)
+        return _boolean(name, value)
     number = _number(name, kind, value)
     spec = setting_specs()[name]
     lowest, highest = spec.min, spec.max or (MAX_INTEGER if kind is int else MAX_SECONDS)
@@ -55,49 +55,49 @@ def typed(name: str, kind: Any, value: Any) -> Any:
 
 
 def refuse(name: str, value: Any, reason: str) -> NoReturn:
-    """Raise what is wrong with a setting; a secret is not shown."""
+    """Raise a ConfigurationError for a setting. The value of a secret is hidden."""
     shown = "…" if name in secret_names() else repr(value)
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}…"
     raise ConfigurationError(f"{name} = {shown}: {reason}")
 
 
-def _text(name: str, value: Any) -> str:
+def _string(name: str, value: Any) -> str:
     spec = setting_specs()[name]
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if is_number and (spec.choices or name.endswith(".listen")):
         value = str(value)
     if not isinstance(value, str):
-        refuse(name, value, "must be a text, in quotes")
+        refuse(name, value, "must be a quoted string")
     if spec.choices:
         return choose(name, value, {each: each for each in spec.choices})
     if spec.path:
         if "\0" in value:
-            refuse(name, value, "no path has a zero byte")
+            refuse(name, value, "a path cannot contain a zero byte")
         return at_home(value)
     try:
         length = len(value.encode())
     except UnicodeEncodeError:
         refuse(name, value, "is not UTF-8")
     if spec.advertised and length > MEMBER_TEXT_MAX_BYTES:
-        refuse(name, value, f"has {length} bytes in UTF-8, and may have {MEMBER_TEXT_MAX_BYTES}: other nodes are told it")
+        refuse(name, value, f"has {length} bytes in UTF-8, and may have {MEMBER_TEXT_MAX_BYTES}: it is sent to other nodes")
     return value
 
 
-def _texts(name: str, value: Any) -> tuple[str, ...]:
+def _strings(name: str, value: Any) -> tuple[str, ...]:
     if isinstance(value, str) and value.lstrip().startswith("["):
-        # As a file has it; an IPv6 address begins so, too.
+        # A TOML list, unless it is an IPv6 address, which also starts with a bracket.
         with suppress(tomllib.TOMLDecodeError):
             value = tomllib.loads(f"list = {value}")["list"]
     if isinstance(value, str):
         return tuple(part.strip() for part in value.split(",") if part.strip())
     if not isinstance(value, list) or not all(isinstance(part, str) for part in value):
-        refuse(name, value, 'must be a list of texts, as in ["…", "…"]')
+        refuse(name, value, 'must be a list of strings, as in ["…", "…"]')
     return tuple(part.strip() for part in value)
 
 
-def _truth(name: str, value: Any) -> bool:
-    truth = _TRUTHS.get(value.strip().lower()) if isinstance(value, str) else value
+def _boolean(name: str, value: Any) -> bool:
+    truth = _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value
     if not isinstance(truth, bool):
         refuse(name, value, "must be true or false")
     return truth
@@ -106,12 +106,12 @@ def _truth(name: str, value: Any) -> bool:
 def _number(name: str, kind: Any, value: Any) -> int | float:
     number = _from_text(name, kind, value.strip()) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int if kind is int else int | float) or not isfinite(number):
-        refuse(name, value, f"must be {_wanted(name, kind)}")
+        refuse(name, value, f"must be {_expected(name, kind)}")
     return kind(number)  # type: ignore[no-any-return]
 
 
 def _from_text(name: str, kind: Any, text: str) -> int | float | None:
-    """Return the number that a text says, with a unit or without; None where it says none."""
+    """Parse a number with an optional unit; return None if it is invalid."""
     try:
         return kind(text)  # type: ignore[no-any-return]
     except ValueError:
@@ -122,7 +122,7 @@ def _from_text(name: str, kind: Any, text: str) -> int | float | None:
     return kind(Decimal(quantity[1]) * units[quantity[2]])  # type: ignore[no-any-return]
 
 
-def _wanted(name: str, kind: Any) -> str:
+def _expected(name: str, kind: Any) -> str:
     unit = setting_specs()[name].unit
     if unit == "bytes":
         return "a number of bytes, or one with kb, mb or gb"

@@ -140,7 +140,7 @@ def test_what_is_there_stays_without_force(certs: Path, kept: str) -> None:
     before = (certs / kept).read_bytes()
     result = node(certs)
     assert result.exit_code == 1
-    assert result.output == f"Error: {certs / kept} is there already, and stays as it is; give --force to replace it\n"
+    assert result.output == f"Error: {certs / kept} already exists; use --force to replace it\n"
     assert (certs / kept).read_bytes() == before
     assert not other.exists()
     assert run("ca", certs).exit_code == 1

@@ -73,7 +73,7 @@ def test_without_a_plan_the_ring_is_shown(port: Port) -> None:
     port.tell(status_report(founded(2).state, GroupStatus(1)))
     result = run(port, "--watch")
     assert (result.exit_code, port.asked) == (0, ["/status"])
-    assert result.output == "no plan is under way; ring version 2: n1 (128)\n"
+    assert result.output == "no rebalancing in progress; ring version 2: n1 (128)\n"
 
 
 def test_a_plan_is_shown_once_with_its_progress(port: Port) -> None:
@@ -92,7 +92,7 @@ def test_a_plan_is_watched_until_it_is_carried_out(port: Port, monkeypatch: pyte
     result = watched(port, told, monkeypatch)
     assert (result.exit_code, len(port.asked)) == (0, 3)
     assert "40/99 slots 120 records, 12000 bytes" in result.output
-    assert result.output.endswith(f"plan {told.index} is carried out; ring version 4: n1 (128), n2 (64)\n")
+    assert result.output.endswith(f"plan {told.index} finished; ring version 4: n1 (128), n2 (64)\n")
 
 
 def test_a_plan_that_is_given_up_is_not_taken_for_one_that_is_carried_out(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,7 +102,7 @@ def test_a_plan_that_is_given_up_is_not_taken_for_one_that_is_carried_out(port: 
     told.add({})
     result = watched(port, told, monkeypatch)
     assert result.exit_code == 0
-    assert f"plan {told.index} was given up; ring version" in result.output
+    assert f"plan {told.index} was abandoned; ring version" in result.output
 
 
 def test_a_node_that_goes_away_in_between_ends_the_watching_in_words(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:

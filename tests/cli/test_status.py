@@ -203,7 +203,7 @@ def test_what_is_no_port_of_a_node_is_named(port: Port, body: bytes) -> None:
     port.body = body
     result = run("--admin", port.address)
     assert result.exit_code == 1
-    assert "no port for operators" in result.output
+    assert "not the admin port" in result.output
 
 
 def test_where_nobody_answers_the_error_says_how_to_go_on() -> None:

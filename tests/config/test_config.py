@@ -50,9 +50,9 @@ def test_overrides_win_over_the_file_and_are_typed_by_the_schema() -> None:
         ("[resp]\ndatabases = 0\n", "must be at least 1"),
         ("[memory]\nmaxmemory = '64 parsecs'\n", "must be a number of bytes"),
         ("[security]\ninsecure = 'perhaps'\n", "must be true or false"),
-        ("[cluster]\njoin = 5\n", "must be a list of texts"),
-        ("[node", "is no TOML"),
-        ("listen = 5\n", "stands outside of any section"),
+        ("[cluster]\njoin = 5\n", "must be a list of strings"),
+        ("[node", "is not valid TOML"),
+        ("listen = 5\n", "is outside of any section"),
     ],
 )
 def test_a_wrong_setting_is_named_with_what_is_wanted(text: str, said: str) -> None:

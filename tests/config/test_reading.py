@@ -50,7 +50,7 @@ def test_what_can_be_meant_in_one_way_only_is_taken(text: str, name: str, value:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("[memory]\npolicy = lru\n", "line 2: 'policy = lru' is no TOML: Invalid value; did you mean policy = \"lru\"?"),
+        ("[memory]\npolicy = lru\n", "line 2: 'policy = lru' is not valid TOML: Invalid value; did you mean policy = \"lru\"?"),
         ("[memory]\nmaxmemory = 64mb\n", 'did you mean maxmemory = "64mb"?'),
         ("[memory]\npolicy = “lru”\n", 'did you mean policy = "lru"?'),
         ("[memory]\npolicy: lru\n", 'did you mean policy = "lru"?'),
@@ -59,11 +59,11 @@ def test_what_can_be_meant_in_one_way_only_is_taken(text: str, name: str, value:
             '[persistence]\nmode = "lgo"\n',
             "line 2: persistence.mode = 'lgo' is unknown; known are: log, none, snapshot, storage; did you",
         ),
-        ("[resp]\nlisten = 1\n\nlisten = 2\n", "line 4: resp.listen stands in line 2 already; leave one of them"),
-        ("[resp]\nlisten = 1\n[resp]\ndatabases = 2\n", "line 3: [resp] stands in line 1 already; put its settings there"),
+        ("[resp]\nlisten = 1\n\nlisten = 2\n", "line 4: resp.listen is already in line 2; remove one of them"),
+        ("[resp]\nlisten = 1\n[resp]\ndatabases = 2\n", "line 3: [resp] is already in line 1; put its settings there"),
         (
             '[cluster]\njoin = [\n  "a:1",\n  b:2,\n]\n',
-            "line 2: 'join = [' is no TOML: Invalid value; it does not end, or line 4 is wrong",
+            "line 2: 'join = [' is not valid TOML: Invalid value; it does not end, or line 4 is wrong",
         ),
         ("[tracing]\nsample = 2.0\n", "line 2: tracing.sample = 2.0: must be at most 1"),
         ("[cluster]\nmax_frame = '8gb'\n", "must be at most 4294967295"),
@@ -180,7 +180,7 @@ def test_a_variable_that_is_no_setting_is_told_and_those_of_kubernetes_are_not()
         "PATH": "/bin",
     }
     reading = read_settings(None, environment=environment)
-    told = "the environment variable HYPERCACHE_MEMORY_POLICE is no setting; did you mean HYPERCACHE_MEMORY_POLICY?"
+    told = "the environment variable HYPERCACHE_MEMORY_POLICE is not a setting; did you mean HYPERCACHE_MEMORY_POLICY?"
     assert reading == Reading(load_settings(), remarks=(told,))
 
 
@@ -222,7 +222,7 @@ def test_of_a_secret_and_its_file_what_counts_more_is_taken(tmp_path: Path, secr
     assert (reading.settings.resp.password, reading.settings.resp.password_file) == ("plain", "")
     file.write_text(f'[resp]\npassword = "plain"\npassword_file = "{secret}"\n')
     [fault] = read_settings(str(file)).faults
-    assert fault == f"{file}:3: resp.password_file gives what resp.password says already ({file}:2); leave one of them"
+    assert fault == f"{file}:3: resp.password_file gives what resp.password says already ({file}:2); remove one of them"
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"one\ntwo\n", b"caf\xe9\n"])

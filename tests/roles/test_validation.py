@@ -124,9 +124,9 @@ def test_each_role_is_held_against_what_it_uses(folder: Path) -> None:
 
 def test_what_follows_from_a_value_that_was_not_understood_is_not_told(folder: Path) -> None:
     [fault] = faults('[security]\nauth = "hmac"\nkey_file = 5\n')
-    assert "must be a text" in fault
+    assert "must be a quoted string" in fault
     [fault] = faults('[resp]\nlisten = "0.0.0.0:0"\npassword = secret\n')
-    assert "is no TOML" in fault
+    assert "is not valid TOML" in fault
 
 
 MANY = """\

@@ -118,7 +118,7 @@ def test_begin_life_and_name_can_be_given(tmp_path: Path, text: str, seconds: in
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        (("--from", "soon"), "'soon' is no date; write 2027-01-01"),
+        (("--from", "soon"), "'soon' is not a date; write 2027-01-01"),
         (("--from", "2027-01-01T00:00:00"), "has no time zone; end it with Z"),
         (("--id", ""), "1 to 255 bytes"),
         (("--from", "9999-12-01"), "between the years 1970 and 9999"),
