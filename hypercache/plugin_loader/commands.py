@@ -37,7 +37,8 @@ def _checked(command: Command) -> Callable[[Session, list[bytes]], Any]:
     def run(session: Session, args: list[bytes]) -> object:
         nonlocal was_logged
         reply = function(session, args)
-        if type(reply) is bytes:
+        if isinstance(reply, bytes | bytearray | memoryview):
+            reply = bytes(reply)
             # An empty reply is for a command that has pushed its reply, or closes the connection.
             if (reply.endswith(b"\r\n") and reply[0] in _TYPE_BYTES) or (not reply and (command.channels or session.closing)):
                 return reply

@@ -59,7 +59,7 @@ def test_valid_replies_pass() -> None:
     def later(session: Any, args: list[bytes]) -> None:
         session.later = lambda done: done(OK)
 
-    for function in (lambda *_: OK, lambda *_: Pieces([b"+O", b"K\r\n"]), later):
+    for function in (lambda *_: OK, lambda *_: bytearray(OK), lambda *_: Pieces([b"+O", b"K\r\n"]), later):
         assert client_with(function).run("plug.run", "k") == OK
 
 
