@@ -10,7 +10,7 @@ import pytest
 from hypercache.limits import KEPT_VALUE_MIN_BYTES
 from hypercache.net.peers import value_references
 from hypercache.slots import slot_of
-from hypercache.testing.cluster.wires import End
+from hypercache.testing.cluster.wires import ConnectionEnd
 from tests.testing.asked import Asked
 
 ASKED, PRIMARY, THIRD = 1, 2, 3
@@ -23,13 +23,13 @@ class Counted(Asked):
     def __init__(self, monkeypatch):
         super().__init__(3)
         self.written = Counter()
-        write = End.write
+        write = ConnectionEnd.write
 
         def counting(end, data):
             self.written[end.host.number, end.peer.number] += len(data)
             write(end, data)
 
-        monkeypatch.setattr(End, "write", counting)
+        monkeypatch.setattr(ConnectionEnd, "write", counting)
         primaries = self.node(ASKED).sharing.ring.view.primaries
         self.key = next(key for number in range(99) if primaries[slot_of(key := b"{%d}" % number)] == PRIMARY)
 
