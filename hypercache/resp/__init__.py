@@ -1,4 +1,4 @@
-"""The client's protocol: parsing, commands, replies."""
+"""The Redis protocol (RESP): request parsing, commands and reply encoding."""
 
 from functools import cache
 from importlib import import_module
@@ -13,7 +13,7 @@ from hypercache.resp.table import CommandTable
 
 __all__ = ["CommandTable", "Engine", "RequestParser", "ServerContext", "Session", "built_in_commands", "engine_for"]
 
-_FAMILIES: Final = (
+_COMMAND_MODULES: Final = (
     "commands.server.connection",
     "acl.commands",
     "commands.server.client",
@@ -62,10 +62,10 @@ _FAMILIES: Final = (
 
 
 def built_in_commands() -> CommandTable:
-    """Return a table of all commands that come with HyperCache."""
+    """Return a new table of all built-in commands."""
     return _declared().extended(())
 
 
 @cache
 def _declared() -> CommandTable:
-    return CommandTable.of(*(import_module(f"{__name__}.{name}") for name in _FAMILIES))
+    return CommandTable.of(*(import_module(f"{__name__}.{name}") for name in _COMMAND_MODULES))

@@ -1,4 +1,4 @@
-"""Arguments as Redis reads them: integers, long doubles, expiry options."""
+"""Argument parsing compatible with Redis: integers, long doubles and expiry options."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ _MANTISSA_BITS: Final = 64
 _LARGEST_EXPONENT: Final = 16384
 _SMALLEST_EXPONENT: Final = -16445
 _EXPONENT_MAX: Final = 1 << 16
-"""No text of `_FLOAT_MAX_BYTES` has so many digits before or after its point that a larger exponent leaves it within range."""
+"""With a larger exponent, every number of at most `_FLOAT_MAX_BYTES` characters is out of range."""
 _DECIMALS: Final = 17
 
 
 def _canonical(text: bytes) -> int | None:
-    """Return the signed 64-bit integer that ``text`` is the one canonical form of, None where it is none."""
-    # Writing the number back is quicker than a regular expression, and leaves no room for the spaces, signs and underscores that
-    # `int` takes.
+    """Parse a signed 64-bit integer in canonical decimal form. Returns None for anything else."""
+    # Formatting the number and comparing is faster than a regular expression. It also rejects the spaces, plus signs and
+    # underscores that `int` accepts.
     if len(text) > _INT64_MAX_BYTES:
         return None
     try:
@@ -50,7 +50,7 @@ def _canonical(text: bytes) -> int | None:
 
 
 def parse_int(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
-    """Return a signed 64-bit integer in its canonical form. Raises CommandError with ``refusal`` where it is none."""
+    """Parse a signed 64-bit integer in canonical form. Raises CommandError (``ERR`` and ``refusal``) if it is invalid."""
     number = _canonical(argument)
     if number is None:
         raise CommandError(f"ERR {refusal}")
@@ -58,7 +58,7 @@ def parse_int(argument: bytes, refusal: str = NOT_AN_INTEGER) -> int:
 
 
 def parse_int32(argument: bytes) -> int:
-    """Return a signed 32-bit integer, as Redis reads a database's number. Raises CommandError if it is invalid."""
+    """Parse a signed 32-bit integer, such as a database number. Raises CommandError if it is invalid."""
     number = parse_int(argument)
     if not INT32_MIN <= number <= INT32_MAX:
         raise CommandError(f"ERR value is out of range, value must between {INT32_MIN} and {INT32_MAX}")
@@ -66,7 +66,7 @@ def parse_int32(argument: bytes) -> int:
 
 
 def is_integer(value: bytes) -> bool:
-    """Say whether a value is the canonical text of a signed 64-bit integer."""
+    """Return True if a value is a signed 64-bit integer in canonical form."""
     return _canonical(value) is not None
 
 
@@ -75,7 +75,7 @@ _CURSOR_MAX: Final = (1 << 64) - 1
 
 
 def parse_cursor(argument: bytes) -> int:
-    """Return a cursor as strtoul reads it: a negative one wraps around, no text is 0. Raises CommandError if it is invalid."""
+    """Parse a SCAN cursor as strtoul does: negative numbers wrap, and empty means 0. Raises CommandError if it is invalid."""
     match = _CURSOR.fullmatch(argument)
     cursor = int(match[2] or b"0") if match else _CURSOR_MAX + 1
     if cursor > _CURSOR_MAX or argument in (b"+", b"-"):
@@ -84,11 +84,11 @@ def parse_cursor(argument: bytes) -> int:
 
 
 LongDouble = tuple[int, int]
-"""An x87 long double, with which Redis computes INCRBYFLOAT, exactly: a mantissa of 64 bits with a sign, a binary exponent."""
+"""An exact x87 long double, which Redis uses for INCRBYFLOAT: a signed 64-bit mantissa and a binary exponent."""
 
 
 def parse_float(argument: bytes) -> LongDouble | None:
-    """Return a number as strtold reads it, None for infinity. Raises CommandError if it is no number or out of range."""
+    """Parse a number as strtold does. Returns None for infinity. Raises CommandError if it is invalid or out of range."""
     match = _FLOAT.fullmatch(argument) if len(argument) <= _FLOAT_MAX_BYTES else None
     if match is None:
         raise CommandError(_NOT_A_FLOAT)
@@ -105,7 +105,7 @@ def parse_float(argument: bytes) -> LongDouble | None:
     if hexadecimal:
         rounded = _rounded(int(digits, 16), 1, _parse_exponent(hex_exponent) - 4 * len(decimals))
     else:
-        # Through Decimal, for `int` refuses texts of more than 4,300 digits.
+        # Use Decimal, because `int` rejects strings of more than 4,300 digits.
         number = int(Decimal(digits.decode()))
         power = _parse_exponent(exponent) - len(decimals)
         rounded = _rounded(number * 10**power, 1) if power >= 0 else _rounded(number, 10**-power)
@@ -115,14 +115,14 @@ def parse_float(argument: bytes) -> LongDouble | None:
 
 
 def _parse_exponent(text: bytes) -> int:
-    """Return a number's exponent; one beyond `_EXPONENT_MAX` is cut to it, for the number is out of range either way."""
+    """Parse an exponent, clamped to `_EXPONENT_MAX`. A larger one is out of range anyway."""
     digits = text.lstrip(b"+-").lstrip(b"0")
     size = min(int(digits or b"0"), _EXPONENT_MAX) if len(digits) <= _INT64_MAX_BYTES else _EXPONENT_MAX
     return -size if text[:1] == b"-" else size
 
 
 def _divided(numerator: int, denominator: int, shift: int) -> int:
-    """Return the quotient over two to the ``shift``, ties to even."""
+    """Return ``numerator / denominator / 2**shift``, rounded half to even."""
     if shift > 0:
         denominator <<= shift
     else:
@@ -132,7 +132,7 @@ def _divided(numerator: int, denominator: int, shift: int) -> int:
 
 
 def _rounded(numerator: int, denominator: int, exponent: int = 0) -> LongDouble | None:
-    """Round a positive fraction times two to the ``exponent`` to a long double; None where it is too large for one."""
+    """Round a positive fraction times ``2**exponent`` to a long double. Returns None on overflow."""
     shift = max(numerator.bit_length() - denominator.bit_length() - _MANTISSA_BITS, _SMALLEST_EXPONENT - exponent)
     mantissa = _divided(numerator, denominator, shift)
     if mantissa >> _MANTISSA_BITS:
@@ -143,7 +143,10 @@ def _rounded(numerator: int, denominator: int, exponent: int = 0) -> LongDouble 
 
 
 def add_floats(first: bytes, second: bytes) -> bytes:
-    """Return a sum as Redis prints a long double: up to 17 decimals, no exponent. Raises CommandError if it is no number."""
+    """Add two numbers and format the sum as Redis does: up to 17 decimals, no exponent.
+
+    Raises CommandError if an operand is invalid or the sum is not finite.
+    """
     augend, addend = parse_float(first), parse_float(second)
     exact = 0
     total: LongDouble | None = None
@@ -154,14 +157,18 @@ def add_floats(first: bytes, second: bytes) -> bytes:
     if total is None:
         raise CommandError("ERR increment would produce NaN or Infinity")
     scaled = _divided(total[0] * 10**_DECIMALS, 1, -total[1])
-    # Through Decimal, for `str` refuses integers of more than 4,300 digits.
+    # Use Decimal, because `str` rejects integers of more than 4,300 digits.
     digits = str(Decimal(scaled)).rjust(_DECIMALS + 1, "0")
     text = f"{digits[:-_DECIMALS]}.{digits[-_DECIMALS:]}".rstrip("0").rstrip(".")
     return (f"-{text}" if exact < 0 and scaled else text).encode()
 
 
 def absolute_deadline(amount: int, *, seconds: bool, base_ms: int, name: str) -> int:
-    """Return an expiry option in Unix milliseconds; ``base_ms`` is 0 for an absolute one. Raises CommandError if it is invalid."""
+    """Convert an expiry argument to Unix milliseconds.
+
+    ``base_ms`` is the current time for a relative expiry and 0 for an absolute one. Raises CommandError, naming the command
+    ``name``, if the amount is not positive or overflows.
+    """
     deadline = amount * 1000 if seconds else amount
     if amount <= 0 or deadline > INT64_MAX - base_ms:
         raise CommandError(f"ERR invalid expire time in '{name}' command")
@@ -169,11 +176,11 @@ def absolute_deadline(amount: int, *, seconds: bool, base_ms: int, name: str) ->
 
 
 EXPIRY_UNITS: Final = {b"EX": (True, True), b"PX": (False, True), b"EXAT": (True, False), b"PXAT": (False, False)}
-"""Option to (counts seconds, counts from now)."""
+"""Maps an expiry option to (is in seconds, is relative)."""
 
 
 def option_deadline(option: bytes, argument: bytes, now_ms: int, name: str) -> int:
-    """Return what EX, PX, EXAT or PXAT means, in Unix milliseconds. Raises CommandError if the time is invalid."""
+    """Convert EX, PX, EXAT or PXAT and its argument to Unix milliseconds. Raises CommandError if the time is invalid."""
     seconds, relative = EXPIRY_UNITS[option]
     return absolute_deadline(parse_int(argument), seconds=seconds, base_ms=now_ms if relative else 0, name=name)
 
@@ -183,21 +190,23 @@ GETEX_OPTIONS: Final = frozenset((b"PERSIST", *EXPIRY_UNITS))
 
 
 def set_options(args: list[bytes], at: int, allowed: frozenset[bytes]) -> tuple[bytes, bool, bytes, bytes]:
-    """Read the options of SET and GETEX.
+    """Parse the options of SET or GETEX.
 
-    ``allowed`` is `SET_OPTIONS` or `GETEX_OPTIONS`. Raises CommandError where an option is unknown, lacks its argument, or
-    contradicts another. Returns NX or XX or nothing; whether GET is there; EX, PX, EXAT, PXAT, KEEPTTL, PERSIST or nothing; its
-    argument. One that is given twice counts as it was given last.
+    ``allowed`` is `SET_OPTIONS` or `GETEX_OPTIONS`. If an option is repeated, the last one wins. Raises CommandError if an option
+    is unknown, lacks its argument or conflicts with another.
+
+    Returns the condition (NX, XX or empty), whether GET is given, the expiry option (EX, PX, EXAT, PXAT, KEEPTTL, PERSIST or
+    empty), and that option's argument.
     """
     condition = expiry = argument = b""
-    answers_old = False
+    returns_old = False
     while at < len(args):
         option = args[at].upper()
         at += 1
         if option not in allowed:
             raise CommandError(SYNTAX_ERROR)
         if option == b"GET":
-            answers_old = True
+            returns_old = True
         elif option in (b"NX", b"XX"):
             if condition not in (b"", option):
                 raise CommandError(SYNTAX_ERROR)
@@ -211,11 +220,11 @@ def set_options(args: list[bytes], at: int, allowed: frozenset[bytes]) -> tuple[
                     raise CommandError(SYNTAX_ERROR)
                 argument = args[at]
                 at += 1
-    return condition, answers_old, expiry, argument
+    return condition, returns_old, expiry, argument
 
 
 def slice_bounds(start: int, end: int, length: int) -> tuple[int, int]:
-    """Return a Redis range, inclusive and perhaps negative, as a Python slice's bounds; empty where it holds nothing."""
+    """Convert an inclusive Redis range, possibly with negative indexes, to Python slice bounds."""
     if start < 0 and end < 0 and start > end:
         return 0, 0
     start = max(0, start + length) if start < 0 else start

@@ -1,4 +1,4 @@
-"""An array of strings as a reply, made bit by bit, however long it becomes."""
+"""Incremental builder for large array replies."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from hypercache.resp.replies import Pieces, bulk
 
 
 class Listing:
-    """The strings that were found so far."""
+    """Accumulates the bulk strings of an array reply."""
 
     def __init__(self) -> None:
         self._count = 0
-        # What fills a piece, and what does not yet.
-        self._pieces: list[bytes] = []
+        # Completed chunks, and the parts of the current chunk.
+        self._chunks: list[bytes] = []
         self._parts: list[bytes] = []
         self._size = 0
 
     def add(self, strings: Iterable[bytes]) -> None:
-        """Add strings."""
+        """Append strings."""
         parts = list(map(bulk, strings))
         self._count += len(parts)
         self._add(b"".join(parts))
 
     def add_reply(self, reply: bytes) -> None:
-        """Add all strings of an array that is a reply."""
+        """Append all elements of an encoded array reply."""
         begin = reply.index(b"\r\n")
         self._count += int(reply[1:begin])
         self._add(reply[begin + 2 :])
@@ -34,13 +34,13 @@ class Listing:
         self._parts.append(part)
         self._size += len(part)
         if self._size > OUTPUT_PIECE_BYTES:
-            self._pieces.append(b"".join(self._parts))
+            self._chunks.append(b"".join(self._parts))
             self._parts = []
             self._size = 0
 
     def reply(self, before: bytes = b"") -> bytes | Pieces:
-        """Return the array, behind what comes before it; in pieces where it is long."""
+        """Return the encoded array, prefixed with ``before``. A large reply is returned as `Pieces`."""
         head = b"%b*%d\r\n" % (before, self._count)
-        if not self._pieces:
+        if not self._chunks:
             return b"".join((head, *self._parts))
-        return Pieces((head, *self._pieces, b"".join(self._parts)))
+        return Pieces((head, *self._chunks, b"".join(self._parts)))

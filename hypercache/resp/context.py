@@ -1,4 +1,4 @@
-"""What commands may know and change of the node that serves them."""
+"""Node-wide state that commands can read and change."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ if TYPE_CHECKING:
 
 _KINDS_MAX_COUNT: Final = 128
 _KIND_MAX_BYTES: Final = 64
-"""Words that errors begin with are counted by themselves up to so many: scripts can have any."""
+"""Limits on the error prefixes that are counted separately, because scripts can produce arbitrary ones."""
 
 REDIS_VERSION: Final = "7.0.15"
-"""The Redis whose commands and texts these are; clients switch features by it."""
+"""The Redis version whose commands and error texts are implemented. Clients enable features by it."""
 
 
 class ServerContext:
-    """The node as its commands see it."""
+    """The node's state as seen by commands, available as `Session.server`."""
 
     redis_version = REDIS_VERSION
     table: CommandTable  # the node's commands; set once the table is built
-    parameters: Parameters  # the settings that CONFIG reaches; set once they are wired
+    parameters: Parameters  # the settings for CONFIG GET and SET; set during wiring
 
     def __init__(
         self,
@@ -66,16 +66,16 @@ class ServerContext:
         self.clients = clients
         self.keyspace = keyspace
         self.rng = rng
-        self.report_failure = report_failure  # told the command's name and the exception where a command failed by a bug
-        self.sections = dict(sections)  # INFO's sections that others provide: name to a function that returns its fields
-        self.tracer = tracer  # records traced commands; None where nothing is ever traced
+        self.report_failure = report_failure  # called with the command name and the exception if a command fails because of a bug
+        self.sections = dict(sections)  # additional INFO sections: name to a function that returns the fields
+        self.tracer = tracer  # records traced commands; None disables tracing
         self.error_replies = 0
-        self.errors: dict[str, int] = {}  # how many of the error replies have begun with which word
-        self.last_error = b"-ERR"  # the last reply to a command that has raised something
+        self.errors: dict[str, int] = {}  # error reply counts by prefix
+        self.last_error = b"-ERR"  # the reply for the most recent exception raised by a command
         self._counted_in_script = b""
         self.protocol_errors = 0
-        self.core: Any = None  # what the compiled engines of the node share; None until there is one
-        self.processed = 0  # how many commands were run, but for those that compiled engines have not told of
+        self.core: Any = None  # state shared by the compiled engines; created with the first one
+        self.processed = 0  # commands run, excluding those that the compiled engines have not reported yet
         self._pause_until_ms = 0
         self._write_refusal = ""
         # The error reply for each feature that some member lacks (`Command.wants`); changed by `set_unsupported`.
@@ -83,37 +83,37 @@ class ServerContext:
         self.observed = Observed(self)
         self.aside = Aside(self)
         self.pause_until_ms = 0
-        self.pause_writes_only = False  # whether CLIENT PAUSE is for writes alone
-        # How dense the keys of a store, by its name, lie where several nodes have keys, as the last SCAN has found: those of all,
-        # and, for clients of Redis Cluster (True), those of this one.
+        self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
+        # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
+        # only this node's keys.
         self.keys_per_slot: dict[tuple[str, bool], float] = {}
-        self.stores: NamedStores | None = None  # the stores that the cluster has defined; None where there is no cluster to ask
-        self.members: ClusterMembers | None = None  # those of the cluster; None where there is none
+        self.stores: NamedStores | None = None  # the cluster's named stores; None without a cluster
+        self.members: ClusterMembers | None = None  # None without a cluster
         self.libraries: Libraries | None = None
         self.users = Users(self, password)
         self.scripting = Scripting(self)
-        self.wall: Callable[[], int] | None = None  # returns Unix microseconds; None where a command's time is as good
-        self.router: Router | None = None  # which node runs what; None where this one runs all
-        # Who holds which slots; None where this node is by itself, or speaks for all (a proxy).
+        self.wall: Callable[[], int] | None = None  # returns Unix microseconds; if None, the command time is used
+        self.router: Router | None = None  # routes commands to nodes; None if all run locally
+        # Slot ownership. None on a standalone node, and on a proxy, which represents the whole cluster.
         self.topology: Topology | None = None
-        self.copies: Copies | None = None  # who has what clients have written; None where no other node ever has
-        self.near: NearReads | None = None  # tells near caches what changes; None where there is no cluster
-        self.saving: Saving | None = None  # what is kept on disk; None where nobody sees to that
-        self.targets: Targets | None = None  # connections to other servers; None where none are opened
-        self.waiting: Waiting | None = None  # who waits for keys; None where nobody may
+        self.copies: Copies | None = None  # serves WAIT; None if there are never any replicas
+        self.near: NearReads | None = None  # sends invalidations to near caches; None without a cluster
+        self.saving: Saving | None = None  # local persistence, if wired
+        self.targets: Targets | None = None  # connection pool for MIGRATE, if wired
+        self.waiting: Waiting | None = None  # blocked clients; if None, commands never block
         self.channels = Channels()
-        self.trackers = Trackers()  # who is to hear when what it has read changes
-        self.rates = Rates("commands", "input", "output")  # how much there was a second, of late
+        self.trackers = Trackers()  # CLIENT TRACKING state
+        self.rates = Rates("commands", "input", "output")  # recent per-second rates
         self.events = KeyspaceEvents(self.channels, keyspace)
-        self.steps: Steps | None = None  # runs what may take long a little at a time; None where it runs at once
-        self.packing = Packing()  # up to where Redis packs values
+        self.steps: Steps | None = None  # runs long commands incrementally; if None, they run in one step
+        self.packing = Packing()  # size thresholds of Redis' compact encodings
         self.output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES  # returns the output limit of a client, in bytes
-        self.value_max_bytes = VALUE_MAX_BYTES  # how long a value may become (``proto-max-bulk-len``)
-        self.stores_by_number: Mapping[int, str] = {}  # the named stores that SELECT finds by a number
+        self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)
+        self.stores_by_number: Mapping[int, str] = {}  # named stores that SELECT accepts by number
 
     @property
     def password(self) -> bytes:
-        """The default user's password by the settings of this node (`Users.password`)."""
+        """The default user's password from this node's settings (`Users.password`)."""
         return self.users.password
 
     @password.setter
@@ -122,7 +122,7 @@ class ServerContext:
 
     @property
     def pause_until_ms(self) -> int:
-        """Until when CLIENT PAUSE holds commands back, Unix milliseconds; 0 for no pause."""
+        """End of the CLIENT PAUSE in Unix milliseconds; 0 if not paused."""
         return self._pause_until_ms
 
     @pause_until_ms.setter
@@ -134,7 +134,7 @@ class ServerContext:
 
     @property
     def write_refusal(self) -> str:
-        """The error line to all writes that are to run here; empty where they may."""
+        """The error text for all local writes; empty if writes are allowed."""
         return self._write_refusal
 
     @write_refusal.setter
@@ -149,8 +149,8 @@ class ServerContext:
         self.choose_engine()
 
     def choose_engine(self) -> None:
-        """Have the compiled engines hand on every command where each must be seen, may have to wait, or may be refused."""
-        # Whether commands may have to wait: for the end of a pause, or of what is aside.
+        """Make the compiled engines defer to Python while commands must be observed, paused or refused."""
+        # Whether commands may have to wait for a pause or a suspended script to end.
         self.halts = bool(self._pause_until_ms) or self.aside.away
         if self.core is not None:
             self.core.paused = self.halts or self.aside.closed or bool(self._write_refusal) or self.observed.sees_all
@@ -158,18 +158,18 @@ class ServerContext:
             self.core.slow_ns = self.observed.slow_ns
 
     def count_error(self, entry: Command, reply: bytes | None = None) -> None:
-        """Count a command that was answered by an error: the reply, or what one has raised last."""
+        """Count a failed command. ``reply`` defaults to `last_error`."""
         entry.failures += 1
         reply = reply or self.last_error
         if entry.runs_script and self._counted_in_script:
             counted, self._counted_in_script = self._counted_in_script, b""
             if reply.startswith(counted):
-                # The script hands on what one of its commands was answered.
+                # The script returned the error of one of its commands, which is already counted.
                 return
         self.note_error(reply)
 
     def count_error_in_script(self, entry: Command | None, reply: bytes | None = None) -> None:
-        """Count a script's failed command, but not again if the script ends by it. ``reply`` is None for the error last raised."""
+        """Count a failed command of a script, only once if the script then fails with it. ``reply`` defaults to `last_error`."""
         if entry is not None:
             entry.failures += 1
         reply = reply or self.last_error
@@ -177,7 +177,7 @@ class ServerContext:
         self.note_error(reply)
 
     def note_error(self, reply: bytes) -> None:
-        """Count an error reply, by its first word."""
+        """Count an error reply by its prefix."""
         self.error_replies += 1
         kind = reply[1:].split(None, 1)[0][:_KIND_MAX_BYTES].decode("utf-8", "surrogateescape") if len(reply) > 1 else ""
         if kind in self.errors or len(self.errors) < _KINDS_MAX_COUNT:
@@ -189,7 +189,7 @@ class ServerContext:
 
     @property
     def commands_processed(self) -> int:
-        """How many commands were run."""
+        """Total number of commands run."""
         self.settle()
         return self.processed
 
@@ -198,6 +198,6 @@ class ServerContext:
         self.processed = count
 
     def settle(self) -> None:
-        """Have the counters hold what compiled engines have run, too."""
+        """Add the compiled engines' pending counts to the counters."""
         if self.core is not None:
             self.processed += self.core.settle()

@@ -1,7 +1,7 @@
-"""What the RESP engine needs of the node, as structural types.
+"""Structural types (protocols) for the node services that the RESP engine uses.
 
-The pure packages do not import each other; whoever wires a node hands in objects of these shapes. A store that is handed back to
-its keyspace is typed Any: the keyspace takes its own kind of store alone.
+The pure packages do not import each other; the node's wiring passes in objects that implement these protocols. A store that is
+passed back to its keyspace is typed Any, because the keyspace accepts only its own store class.
 """
 
 from __future__ import annotations
@@ -22,93 +22,93 @@ if TYPE_CHECKING:
 
 
 class StoreLog(Protocol):
-    """What the commands of a logged store go through. Each ``done`` is called once, after the call that took it has returned."""
+    """The Raft log of a store. Each ``done`` is called exactly once, after the method that received it has returned."""
 
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
-        """Return the error line where a command on data may not go through this log, else None."""
+        """Return the error text if a data command cannot go through this log, otherwise None."""
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
-        """Apply writes in their order, with nothing in between. ``done`` gets a reply for each, or one error line.
+        """Apply writes atomically and in order. ``done`` receives one reply per request, or a single error text.
 
-        They are those of ``runs`` connections.
+        ``runs`` is the number of connections that the requests come from.
         """
 
     def read(self, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` when reads of the store are linearizable: with None, or the error line that answers them."""
+        """Call ``done`` with None once local reads are linearizable, or with an error text."""
 
 
 class Guard(Protocol):
-    """What the replies of a store's commands wait for: a majority of the replicas, a disk."""
+    """A barrier that delays a store's replies until a majority of replicas, or the disk, has the writes."""
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
-        """Hold the replies to commands that have just been run.
+        """Delay the replies to commands that have just run.
 
-        Returns False if there is nothing to wait for. Else ``done`` is called once, later: with None to send the replies, or with
-        the error line that replaces them.
+        Returns False if there is nothing to wait for. Otherwise ``done`` is called once, later: with None to send the replies, or
+        with an error text that replaces them.
         """
 
 
 class Source(Protocol):
-    """Where a store's missing keys come from."""
+    """Loads the keys that are missing from a store."""
 
     def prepare(
         self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]
     ) -> bool:
-        """Fetch the keys that commands are about to read and the store lacks.
+        """Fetch the missing keys that commands are about to read.
 
-        Returns False if none is missing. Else ``done`` is called once, later: with None when the commands may run, with
-        `hypercache.resp.execution.local_run.MUST_WAIT` if that needs room (`Pressure`), or with the error line that answers them.
+        Returns False if none is missing. Otherwise ``done`` is called once, later: with None when the commands may run, with
+        `hypercache.resp.execution.local_run.MUST_WAIT` if the fetch needs free memory (`Pressure`), or with an error text for the
+        commands.
         """
 
 
 class Pressure(Protocol):
-    """What a store's commands wait for before they run: that what was written before them is kept elsewhere, too."""
+    """Backpressure for a store: delays commands until earlier writes have been stored elsewhere."""
 
     def admits(self, store: Any, entry: Command) -> bool:
-        """Say whether a command may run now."""
+        """Return True if a command may run now."""
 
     def wait(
         self, store: Any, entry: Command, size: int, until: float, done: Callable[[str | None], None], *, fetches: bool
     ) -> None:
-        """Have a command wait for room.
+        """Queue a command until there is capacity.
 
-        ``size`` is the number of waiting bytes. ``fetches`` says that missing keys need room, too. ``done`` is called once, later:
-        with None when the command may go on, with `hypercache.resp.execution.local_run.NOT_YET` at ``until`` (the reactor's clock,
-        0 for
-        never), or with the error line that answers it.
+        ``size`` is the number of waiting bytes. ``fetches`` means that missing keys need memory too. ``done`` is called once,
+        later: with None when the command may proceed, with `hypercache.resp.execution.local_run.NOT_YET` at the time ``until``
+        (reactor clock, 0 for never), or with an error text.
         """
 
 
 class Router(Protocol):
-    """Which node runs what; `hypercache.routing.router.Router` is the one."""
+    """Routes commands to the nodes that own their keys. Implemented by `hypercache.routing.router.Router`."""
 
-    relays: bool  # whether no command on data ever runs here
+    relays: bool  # True if data commands never run locally (a proxy)
 
     @property
     def decisive(self) -> Any:
-        """What `owned` depends on (`hypercache.routing.router.Router.decisive`)."""
+        """The state that `owned` depends on (`hypercache.routing.router.Router.decisive`)."""
 
     def division(self, store: Any) -> int:
-        """Return what nodes that divide a store's slots alike have in common (`hypercache.routing.router.Router.division`)."""
+        """Return a number that is equal on nodes with the same slot assignment (`hypercache.routing.router.Router.division`)."""
 
     def unserved(self, store: Any) -> Sequence[int] | None:
-        """Return 1 for each slot of the store that is this node's by the ring, and is not served now; None where there is none."""
+        """Return a per-slot mask of slots that the ring assigns to this node but that it cannot serve yet, or None."""
 
     def refusal(self, store: Any, slot: int) -> str:
-        """Return the error line for a slot that is not served and will not be by itself; empty where it may be soon."""
+        """Return the error text for a slot that will not recover by itself, or "" if it may be served soon."""
 
     def owned(self, store: Any) -> Sequence[int] | None:
-        """Return 1 for each slot of the store whose commands run here, else 0; None where all do."""
+        """Return a per-slot mask with 1 for slots whose commands run locally, or None if all do."""
 
     @property
     def ask_others(self) -> Callable[[Any, Command, list[bytes], Callable[[list[bytes]], None]], None]:
-        """Have every other node run a command that is about no store (`routing.scatter_gather.Everywhere.ask_others`)."""
+        """Function that runs a store-independent command on all other nodes (`hypercache.routing.scatter_gather`)."""
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
-        """Return the error line that sends a client of Redis Cluster to where a command's keys are; empty where they are here."""
+        """Return the error text that redirects a cluster client to a command's keys, or "" if they are local."""
 
     def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
-        """Have any node run a command that is about no store: for who relays."""
+        """Run a store-independent command on any node. Used by proxies."""
 
     def run(
         self,
@@ -118,37 +118,37 @@ class Router(Protocol):
         call: Callable[[Command, list[bytes]], bytes],
         done: Callable[[list[bytes] | bytes], None],
     ) -> list[bytes] | bytes | None:
-        """Run commands of one connection where their keys are, those on the same key in order.
+        """Run one connection's commands on the nodes that own their keys, preserving the order per key.
 
-        ``call`` runs one here and returns its reply. Returns a reply for each, or all of them joined if none is an error. Returns
-        None if they come later: then ``done`` gets them, never before this has returned.
+        ``call`` runs one command locally and returns its reply. Returns one reply per command, or all replies joined if none is an
+        error. Returns None if the replies are deferred; ``done`` then receives them, never before this method has returned.
         """
 
 
 class NamedStores(Protocol):
-    """The stores that the cluster has defined."""
+    """Manages the cluster's named stores."""
 
     def create(self, request: StoreRequest, done: Callable[[bytes], None]) -> None:
-        """Have a store made; ``done`` is called later, with the reply."""
+        """Create a store. ``done`` is called later with the reply."""
 
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Have a store dropped; ``done`` is called later, with the reply."""
+        """Drop a store. ``done`` is called later with the reply."""
 
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Have what is left of a store taken for all of it; ``done`` is called later, with the reply."""
+        """Accept a store's surviving data as complete. ``done`` is called later with the reply."""
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
-        """Bring this node in sync with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
+        """Catch up with the cluster's store definitions. ``done`` is called later with None or an error reply."""
 
     def all(self) -> Iterable[StoreFacts]:
-        """Return what is defined, by name."""
+        """Return all stores, ordered by name."""
 
 
 class Libraries(Protocol):
-    """The libraries of functions that the cluster has."""
+    """The cluster's function libraries."""
 
     def all(self) -> Mapping[str, Library]:
-        """Return them by name: the same object for as long as none has changed."""
+        """Return the libraries by name. The same object is returned until they change."""
 
     def change(
         self,
@@ -160,26 +160,26 @@ class Libraries(Protocol):
         replace: bool = False,
         of_all: bool = False,
     ) -> None:
-        """Add and drop libraries, all or nothing; ``done`` is called later, with the reply.
+        """Add and drop libraries atomically. ``done`` is called later with the reply.
 
-        Those in ``drop``, or all with ``clear``, are dropped first. ``replace`` allows a new one to replace its namesake.
-        ``of_all`` says that the client asks every node, as those of Redis Cluster do: a change that another node has just made
-        counts as success.
+        The libraries in ``drop``, or all with ``clear``, are dropped first. ``replace`` allows overwriting a library of the same
+        name. ``of_all`` means that the client sends the command to every node, as cluster clients do: a change that another node
+        has just made then counts as success.
         """
 
 
 class UserKeeper(Protocol):
-    """Who has changes of users agreed on by all members."""
+    """Commits ACL user changes through Raft."""
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
-        """Change users; ``done`` is called later, with the reply.
+        """Commit a change. ``done`` is called later with the reply.
 
-        After a conflicting change ``again`` is called. It returns the change by the present state, or raises CommandError.
+        After a conflicting change, ``again`` is called to rebuild the change from the current state. It may raise CommandError.
         """
 
 
 class UsersFile(Protocol):
-    """A file of users in Redis' format."""
+    """An ACL file in Redis' format."""
 
     def read(self, catalogue: Catalogue) -> Mapping[str, User]:
         """Return the users by name. Raises ConfigurationError."""
@@ -188,29 +188,29 @@ class UsersFile(Protocol):
         """Return whether the file turns the default user off or gives it a password. Raises ConfigurationError."""
 
     def write(self, lines: Iterable[bytes]) -> None:
-        """Have it hold these lines. Raises ConfigurationError."""
+        """Replace the file's content with these lines. Raises ConfigurationError."""
 
 
 class ClusterMembers(Protocol):
-    """The members of the cluster."""
+    """Manages cluster membership."""
 
     def all(self) -> Iterable[MemberFacts]:
-        """Return who is a member, by id."""
+        """Return all members, ordered by ID."""
 
     def remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        """Have a member (0: this node) leave for good; ``done`` is called later, with the reply."""
+        """Permanently remove a member (0 for this node). ``done`` is called later with the reply."""
 
     def transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        """Hand the leadership to another voter; ``done`` is called later, with the reply."""
+        """Transfer leadership to another voter. ``done`` is called later with the reply."""
 
     def weigh(self, node_id: int, vnodes: int, done: Callable[[bytes], None]) -> None:
-        """Give a member a weight, 0 to drain it; ``done`` is called later, with the reply."""
+        """Set a member's weight; 0 drains it. ``done`` is called later with the reply."""
 
 
 class StoreLike(Protocol):
-    """A named store; `hypercache.store.Store` is the one.
+    """A named store. Implemented by `hypercache.store.Store`.
 
-    Values are typed as strings, which nearly all commands want; those of other types (`hypercache.values`) are objects.
+    Values are typed as ``bytes``, which most commands expect. Values of other types (`hypercache.values`) are objects.
     """
 
     name: str
@@ -271,7 +271,7 @@ class StoreLike(Protocol):
 
 
 class KeyspaceLike(Protocol):
-    """The stores of a node; `hypercache.store.Keyspace` is the one."""
+    """All stores of a node. Implemented by `hypercache.store.Keyspace`."""
 
     now_ms: int
     maxmemory: int
@@ -294,25 +294,25 @@ class KeyspaceLike(Protocol):
 
 
 class Client(Protocol):
-    """A connection at the RESP door, as CLIENT LIST and CLIENT KILL see it."""
+    """A RESP client connection, as used by CLIENT LIST and CLIENT KILL."""
 
     @property
     def session(self) -> Session: ...
     def describe(self) -> dict[str, str | int]:
-        """Return what CLIENT LIST shows of the connection itself, by its names: the addresses, the descriptor, the buffers."""
+        """Return the connection-level fields of CLIENT LIST: addresses, file descriptor and buffer sizes."""
 
     def kill(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
 
     def finish(self) -> None:
-        """Close the connection when all replies went out."""
+        """Close the connection after all pending replies are sent."""
 
     def look_again(self) -> None:
-        """Take note that others have changed what its session may do."""
+        """Refresh cached session state after its permissions were changed from outside."""
 
 
 class Clients(Protocol):
-    """All connections at the RESP doors of a node."""
+    """All RESP client connections of a node."""
 
     accepted: int
     rejected: int

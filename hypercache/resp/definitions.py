@@ -1,4 +1,4 @@
-"""Named stores and members as clients define and see them."""
+"""Descriptions of named stores and cluster members, as used by HYPERCACHE.STORE and HYPERCACHE.NODE."""
 
 from __future__ import annotations
 
@@ -13,41 +13,41 @@ VERSION_VECTOR: Final = "version-vector"
 
 
 class StoreRequest(msgspec.Struct, frozen=True):
-    """A store to be made."""
+    """The definition of a new store."""
 
     name: str
-    level: str = ASYNC  # what it promises of a write: ``async``, ``quorum`` or ``raft``
-    replicas: int = 0  # how many nodes hold each key; 0 for as many as the cluster's stores have
-    maxmemory: int = 0  # its own bound, in bytes; 0 for none
+    level: str = ASYNC  # consistency level: ``async``, ``quorum`` or ``raft``
+    replicas: int = 0  # copies of each key; 0 for the cluster's default
+    maxmemory: int = 0  # the store's memory limit in bytes; 0 for none
     eviction: str = "none"
-    ttl_ms: int = 0  # how long a key lives that is written without a deadline, in milliseconds; 0 for ever
-    # What becomes of writes that knew nothing of each other: ``later-stamp``, or ``version-vector`` for a resolver.
+    ttl_ms: int = 0  # TTL of keys written without a deadline; 0 for none
+    # How concurrent writes are resolved: ``later-stamp``, or ``version-vector`` to use a resolver.
     conflict: str = LATER_STAMP
     resolver: str = ""  # the resolver's name; empty for the default one
 
 
 class StoreFacts(msgspec.Struct, frozen=True):
-    """A store as this node knows it."""
+    """A store's definition and its statistics on this node."""
 
     request: StoreRequest
-    keys: int  # how many keys this node holds of it
-    volatile: int  # how many of them have a deadline
-    used_bytes: int  # about what they take of memory
-    conflicts: int = 0  # how many there were of writes that knew nothing of each other, as this node has seen them
-    resolver_failures: int = 0  # how often the resolver could not decide
-    lacks_resolver: bool = False  # whether this node has no resolver of that name
+    keys: int  # keys on this node
+    volatile: int  # keys with a deadline
+    used_bytes: int  # estimated memory usage
+    conflicts: int = 0  # concurrent writes detected by this node
+    resolver_failures: int = 0  # conflicts that the resolver could not decide
+    lacks_resolver: bool = False  # the resolver is not installed on this node
 
 
 class MemberFacts(msgspec.Struct, frozen=True):
-    """A member as this node knows it."""
+    """This node's view of a cluster member."""
 
     node_id: int
     name: str
-    state: str  # what the cluster holds of it
+    state: str  # membership state
     role: str  # leader, voter, learner, follower (of another kind of node) or base peer
-    address: str  # where other nodes reach it
-    client_address: str  # where clients do
+    address: str  # address for other nodes
+    client_address: str  # address for clients
     is_self: bool
-    vnodes: int = 0  # its weight in the ring; 0 for one that is to hold nothing
-    slots: int = 0  # how many slots it holds by the active ring
-    is_in_sync: bool = False  # whether its present start is known to hold all that it should
+    vnodes: int = 0  # weight in the ring; 0 if it holds no data
+    slots: int = 0  # slots assigned by the active ring
+    is_in_sync: bool = False  # whether it has caught up since its last start

@@ -1,4 +1,4 @@
-"""The settings that CONFIG GET and CONFIG SET reach at run time, by Redis' names."""
+"""Run-time settings for CONFIG GET and CONFIG SET, under Redis' names."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Parameter(msgspec.Struct, frozen=True):
 
     name: str
     read: Callable[[], str]  # returns the value as text
-    # Takes the new value as text, None where it cannot be changed at run time. Raises ValueError with the reason.
+    # Sets the value from text, and raises ValueError with the reason if it is invalid. None for an immutable setting.
     write: Callable[[str], None] | None = None
 
 
@@ -39,7 +39,7 @@ class Parameters:
         return self._by_name
 
     def set_all(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Change several settings, all or none. Raises CommandError for an unknown, repeated or fixed name, or a bad value."""
+        """Change several settings atomically. Raises CommandError for an unknown, repeated or immutable name, or a bad value."""
         chosen: list[tuple[Parameter, str]] = []
         for name, value in pairs:
             parameter = self._by_name.get(name.lower())
@@ -63,7 +63,7 @@ class Parameters:
 
 
 def parse_memory(value: str) -> int:
-    """Return the bytes that ``100``, ``100mb``, ``1gb`` or ``5k`` mean in Redis, 0 for no text. Raises ValueError for others."""
+    """Parse a Redis memory size such as ``100``, ``100mb`` or ``5k``; empty means 0. Raises ValueError if it is invalid."""
     match = _MEMORY.fullmatch(value.lower())
     if match is None or match[2] not in _UNITS or (value and not match[1]):
         raise ValueError("argument must be a memory value")
@@ -74,7 +74,7 @@ def parse_memory(value: str) -> int:
 
 
 def parse_integer(value: str, lowest: int, highest: int) -> int:
-    """Return an integer within bounds. Raises ValueError where it is none, or out of bounds."""
+    """Parse an integer. Raises ValueError if it is invalid or out of range."""
     if not _INTEGER.fullmatch(value):
         raise ValueError("argument couldn't be parsed into an integer")
     number = int(value)

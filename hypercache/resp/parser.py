@@ -1,6 +1,6 @@
-"""From bytes to commands, however they are cut, with Redis' limits and error texts.
+"""Incremental RESP request parser, with Redis' limits and error texts.
 
-The compiled core reads plain requests itself, and comes here with what is unusual (`RequestParser.first`).
+The compiled core parses ordinary requests itself and passes unusual ones to `RequestParser.first`.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ _HEX: Final = frozenset(b"0123456789abcdefABCDEF")
 
 
 class RequestError(HyperCacheError):
-    """The bytes are no RESP request; the connection must close once the text went out."""
+    """A protocol error. The connection must close after the message is sent."""
 
 
 class RequestParser:
-    """The requests of one connection."""
+    """Parses the requests of one connection."""
 
     __slots__ = (
         "_arguments",
+        "_arguments_bytes",
         "_buffer",
         "_bulk",
         "_bulk_length",
-        "_held",
         "_missing",
         "_position",
         "authenticated",
@@ -49,48 +49,48 @@ class RequestParser:
     def __init__(
         self, *, authenticated: bool = True, value_max_bytes: int = VALUE_MAX_BYTES, buffer_max_bytes: int = QUERY_BUFFER_MAX_BYTES
     ) -> None:
-        self.authenticated = authenticated  # before authentication a request may have few and short arguments only
-        self.value_max_bytes = value_max_bytes  # the longest argument (``proto-max-bulk-len``)
-        self.buffer_max_bytes = buffer_max_bytes  # the most that an unfinished request may take (``client-query-buffer-limit``)
-        # After `take`: what was wrong with the bytes behind the requests that it returned; None for nothing.
+        self.authenticated = authenticated  # if False, requests are limited to a few short arguments
+        self.value_max_bytes = value_max_bytes  # maximum argument size (``proto-max-bulk-len``)
+        self.buffer_max_bytes = buffer_max_bytes  # maximum size of an incomplete request (``client-query-buffer-limit``)
+        # Set by `take`: the protocol error that follows the returned requests, or None.
         self.fault: str | None = None
         self._buffer = b""
         self._position = 0
-        # The unfinished request: the arguments that are missing, those that are whole, the bytes that they hold.
+        # The incomplete request: number of missing arguments, complete arguments, and their total size.
         self._missing = 0
         self._arguments: list[bytes] = []
-        self._held = 0
-        # The argument being received: its length (-1: not yet known), and its bytes where it is a large one.
+        self._arguments_bytes = 0
+        # The argument being received: its length (-1 if not yet known), and its buffer if it is large.
         self._bulk_length = -1
         self._bulk: bytearray | None = None
 
     @property
     def buffered_bytes(self) -> int:
-        """How many bytes of an unfinished request are held."""
-        return len(self._buffer) - self._position + self._held + len(self._bulk or b"")
+        """Size of the buffered incomplete request."""
+        return len(self._buffer) - self._position + self._arguments_bytes + len(self._bulk or b"")
 
     def clear(self) -> None:
-        """Forget what is unfinished."""
+        """Discard the incomplete request."""
         self._buffer, self._position, self._bulk, self._bulk_length = b"", 0, None, -1
-        self._arguments, self._missing, self._held = [], 0, 0
+        self._arguments, self._missing, self._arguments_bytes = [], 0, 0
 
     def take(self, data: bytes) -> list[list[bytes]]:
-        """Return the requests that ``data`` completes. A fault ends the list and is kept in `fault`."""
+        """Return the requests that ``data`` completes. A protocol error ends the list and is stored in `fault`."""
         self.fault = None
-        taken: list[list[bytes]] = []
+        parsed: list[list[bytes]] = []
         self.feed(data)
         try:
-            # One by one: what is whole counts, whatever follows it.
+            # Append one by one, so that the requests before an error are kept.
             for request in self.requests():
-                taken.append(request)  # noqa: PERF402
+                parsed.append(request)  # noqa: PERF402
         except RequestError as error:
             self.fault = str(error)
-        return taken
+        return parsed
 
     def first(self, data: bytes) -> tuple[list[bytes] | None, int, str | None]:
-        """Parse the request with which ``data`` begins; nothing of it is kept.
+        """Parse the first request in ``data`` without changing the parser's state.
 
-        Returns the request, None where it is not whole, empty where it asks for nothing; how many bytes it takes; what is wrong.
+        Returns the request (None if incomplete, empty if it has no arguments), its size in bytes, and the protocol error if any.
         """
         parser = RequestParser(authenticated=self.authenticated, value_max_bytes=self.value_max_bytes)
         parser.feed(data)
@@ -100,28 +100,28 @@ class RequestParser:
             return None, 0, str(error)
 
     def overflow(self) -> str:
-        """Return what is said of an unfinished request that takes more than it may."""
+        """Return the error text for a request that exceeds the query buffer limit."""
         return f"Protocol error: request exceeds the query buffer limit of {self.buffer_max_bytes} bytes"
 
     def feed(self, data: bytes) -> None:
-        """Add what was read; `requests` then yields what is whole."""
+        """Buffer received data. `requests` then yields the complete requests."""
         if self._bulk is not None:
-            # A large argument grows in place: nothing of it is ever copied twice.
-            room = self._bulk_length + 2 - len(self._bulk)
-            if len(data) <= room:
+            # A large argument grows in place, so that no part of it is copied twice.
+            needed = self._bulk_length + 2 - len(self._bulk)
+            if len(data) <= needed:
                 self._bulk += data
                 return
-            self._bulk += memoryview(data)[:room]
-            self._buffer, self._position = data, room
+            self._bulk += memoryview(data)[:needed]
+            self._buffer, self._position = data, needed
             return
         rest = self._buffer[self._position :] if self._position else self._buffer
         self._buffer = rest + data if rest else data
         self._position = 0
 
     def requests(self) -> Iterator[list[bytes]]:
-        """Yield the whole requests that are buffered; what changes between two of them (authentication) holds for the next.
+        """Yield the complete buffered requests. A state change such as authentication applies from the next request.
 
-        Raises RequestError where the bytes are no request, or a limit is exceeded; what came before was yielded.
+        Raises RequestError for malformed input or an exceeded limit, after yielding the requests before it.
         """
         while True:
             request = self._request()
@@ -156,15 +156,15 @@ class RequestParser:
                 return []
             self._missing = count
             self._arguments = []
-            self._held = 0
+            self._arguments_bytes = 0
         while self._missing:
             argument = self._argument()
             if argument is None:
                 return None
             self._arguments.append(argument)
-            self._held += len(argument)
+            self._arguments_bytes += len(argument)
             self._missing -= 1
-        request, self._arguments, self._held = self._arguments, [], 0
+        request, self._arguments, self._arguments_bytes = self._arguments, [], 0
         return request
 
     def _argument(self) -> bytes | None:
@@ -202,7 +202,7 @@ class RequestParser:
         return argument
 
     def _line_end(self) -> int | None:
-        """Return where the line at the position ends; None where that has not arrived."""
+        """Return the end of the current line, or None if it is incomplete."""
         end = self._buffer.find(b"\r", self._position, self._position + INLINE_MAX_BYTES + 1)
         if end < 0:
             if len(self._buffer) - self._position > INLINE_MAX_BYTES:
@@ -212,7 +212,7 @@ class RequestParser:
         return end if end + 2 <= len(self._buffer) else None
 
     def _line_integer(self, end: int, kind: str) -> int:
-        """Take the line at the position, a type byte and an integer."""
+        """Consume the current line, which has a type byte and an integer."""
         digits = self._buffer[self._position + 1 : end]
         unsigned = digits[1:] if digits[:1] == b"-" else digits
         canonical = unsigned.isdigit() and (unsigned[:1] != b"0" or digits == b"0") and len(digits) <= _LENGTH_MAX_BYTES
@@ -236,48 +236,48 @@ class RequestParser:
 
 
 def split_quoted(line: bytes) -> list[bytes] | None:
-    """Split an inline request at white space; quotes and escapes as in redis-cli; None where quotes are unbalanced."""
+    """Split an inline request at whitespace, with quotes and escapes as in redis-cli. Returns None for unbalanced quotes."""
     arguments: list[bytes] = []
-    at, end = 0, len(line)
+    pos, end = 0, len(line)
     while True:
-        while at < end and line[at] in _SPACES:
-            at += 1
-        if at >= end:
+        while pos < end and line[pos] in _SPACES:
+            pos += 1
+        if pos >= end:
             return arguments
         argument = bytearray()
         quote = 0
-        while at < end or quote:
-            if at >= end:
+        while pos < end or quote:
+            if pos >= end:
                 return None
-            byte = line[at]
+            byte = line[pos]
             if quote:
                 if byte == quote:
-                    if at + 1 < end and line[at + 1] not in _SPACES:
+                    if pos + 1 < end and line[pos + 1] not in _SPACES:
                         return None
                     quote = 0
-                    at += 1
+                    pos += 1
                     break
-                taken, value = _quoted(line, at, quote)
+                consumed, value = _quoted(line, pos, quote)
                 argument.append(value)
-                at += taken
+                pos += consumed
             elif byte in _SPACES:
                 break
             elif byte in b"\"'":
                 quote = byte
-                at += 1
+                pos += 1
             else:
                 argument.append(byte)
-                at += 1
+                pos += 1
         arguments.append(bytes(argument))
 
 
-def _quoted(line: bytes, at: int, quote: int) -> tuple[int, int]:
-    """Return how many bytes one character in quotes takes, and its value."""
-    if line[at] != 0x5C or at + 1 >= len(line):
-        return 1, line[at]
-    following = line[at + 1]
+def _quoted(line: bytes, pos: int, quote: int) -> tuple[int, int]:
+    """Decode one character inside quotes. Return its length in bytes and its value."""
+    if line[pos] != 0x5C or pos + 1 >= len(line):
+        return 1, line[pos]
+    following = line[pos + 1]
     if quote == 0x27:
         return (2, 0x27) if following == 0x27 else (1, 0x5C)
-    if following == 0x78 and len(line) > at + 3 and line[at + 2] in _HEX and line[at + 3] in _HEX:
-        return 4, int(line[at + 2 : at + 4], 16)
+    if following == 0x78 and len(line) > pos + 3 and line[pos + 2] in _HEX and line[pos + 3] in _HEX:
+        return 4, int(line[pos + 2 : pos + 4], 16)
     return 2, _ESCAPES.get(following, following)

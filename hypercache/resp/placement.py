@@ -1,4 +1,4 @@
-"""Where in a cluster a command runs: in one slot, in several whose replies are joined, or everywhere."""
+"""Key positions and slots of a command, and splitting of multi-key commands across nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 
 
 def key_places(entry: Command, request: Sequence[bytes]) -> Sequence[int]:
-    """Return where in a command its keys stand; nothing where it has none."""
+    """Return the argument indexes of a command's keys."""
     if entry.find_keys is not None:
         return entry.find_keys(request)
     first, last, step = entry.keys
@@ -25,41 +25,41 @@ def key_places(entry: Command, request: Sequence[bytes]) -> Sequence[int]:
 
 
 def only_slot(entry: Command, request: Sequence[bytes]) -> int:
-    """Return the slot of all keys of a command, -1 where it has none or they are in several."""
+    """Return the slot that all of a command's keys share, or -1 if it has no keys or spans slots."""
     if entry.only_key:
         return slot_of(request[entry.only_key])
-    places = key_places(entry, request)
-    slot = slot_of(request[places[0]]) if places else -1
-    for at in places[1:]:
-        if slot_of(request[at]) != slot:
+    indexes = key_places(entry, request)
+    slot = slot_of(request[indexes[0]]) if indexes else -1
+    for i in indexes[1:]:
+        if slot_of(request[i]) != slot:
             return -1
     return slot
 
 
 def are_whole(entry: Command, count: int) -> bool:
-    """Say whether ``count`` arguments have all that belongs to each key: a last value may be missing."""
+    """Return True if ``count`` arguments form complete per-key groups, such as the key-value pairs of MSET."""
     first, last, step = entry.keys
     return not first or ((count + last if last < 0 else last) - first + 1) % step == 0
 
 
 def may_split(entry: Command) -> bool:
-    """Say whether a command may run in several nodes, a part in each."""
+    """Return True if a command may be split across nodes."""
     return entry.joiner is not None
 
 
 def split(entry: Command, request: list[bytes], primaries: Sequence[int]) -> dict[int, Part]:
-    """Split a command by the primary of its keys' slots. Node 0 stands for slots without one."""
+    """Split a command by the primary of each key's slot. Node 0 stands for slots without a primary."""
     first, _, width = entry.keys
     keys = key_places(entry, request)
     rest = request[keys[-1] + width :] if keys else []
     parts: dict[int, Part] = {}
-    for place, at in enumerate(keys):
-        node = primaries[slot_of(request[at])]
+    for key_index, i in enumerate(keys):
+        node = primaries[slot_of(request[i])]
         part = parts.get(node)
         if part is None:
             part = parts[node] = Part(request[:first], [])
-        part.request.extend(request[at : at + width])
-        part.places.append(place)
+        part.request.extend(request[i : i + width])
+        part.places.append(key_index)
     if rest:
         for part in parts.values():
             part.request.extend(rest)
@@ -67,7 +67,7 @@ def split(entry: Command, request: list[bytes], primaries: Sequence[int]) -> dic
 
 
 def join(entry: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
-    """Return the reply to a command that was split: the first error, where there is one."""
+    """Combine the replies to the parts of a split command. If any is an error, return the first error."""
     for reply in replies:
         if reply.startswith(b"-"):
             return reply
@@ -76,19 +76,19 @@ def join(entry: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> byt
 
 
 def in_their_places(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
-    """Join arrays that have an element for each key."""
+    """Joiner for array replies with one element per key, such as MGET. Restores the original key order."""
     values = [b""] * sum(len(part.places) for part in parts)
     for part, reply in zip(parts, replies, strict=True):
-        for place, value in zip(part.places, elements(reply), strict=True):
-            values[place] = value
+        for key_index, value in zip(part.places, elements(reply), strict=True):
+            values[key_index] = value
     return array(values)
 
 
 def added(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
-    """Join numbers to their sum."""
+    """Joiner that sums integer replies, as for DEL."""
     return integer(sum(int(reply[1:-2]) for reply in replies))
 
 
 def all_ok(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
-    """Join nothing but OK."""
+    """Joiner for commands that reply with OK, such as MSET."""
     return OK

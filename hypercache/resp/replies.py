@@ -1,4 +1,4 @@
-"""Replies as bytes, in RESP2 and RESP3."""
+"""RESP2 and RESP3 reply encoders. The ``resp`` parameter is the protocol version, `Session.resp`."""
 
 from __future__ import annotations
 
@@ -19,65 +19,65 @@ NIL3: Final = b"_\r\n"
 
 _LENGTHS_COUNT: Final = 1024
 _LENGTHS: Final = tuple(b"\r\n$%d\r\n" % size for size in range(_LENGTHS_COUNT))
-"""What stands between two arguments of a request, by the length of the second."""
+"""Precomputed separators between two request arguments, indexed by the length of the second."""
 
 
 class Pieces(list[bytes]):
-    """A reply that is too long to be joined: what it consists of. It is no error."""
+    """The chunks of a reply that is too large to join. Never an error reply."""
 
 
 def simple(text: bytes) -> bytes:
-    """Return a simple string; ``text`` must hold no line break."""
+    """Encode a simple string. ``text`` must not contain a line break."""
     return b"+%b\r\n" % text
 
 
 def error(line: str) -> bytes:
-    """Return an error reply; line breaks in ``line`` become spaces, as Redis does it."""
+    """Encode an error. As in Redis, line breaks in ``line`` become spaces."""
     return b"-%b\r\n" % line.encode("utf-8", "surrogateescape").replace(b"\r", b" ").replace(b"\n", b" ")
 
 
 def integer(number: int) -> bytes:
-    """Return an integer reply."""
+    """Encode an integer."""
     return b":%d\r\n" % number
 
 
 def bulk(value: bytes) -> bytes:
-    """Return a bulk string."""
+    """Encode a bulk string."""
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
 def text(value: str) -> bytes:
-    """Return a bulk string of a text."""
+    """Encode a `str` as a UTF-8 bulk string."""
     return bulk(value.encode("utf-8", "surrogateescape"))
 
 
 def nil(resp: int) -> bytes:
-    """Return the null of a bulk string."""
+    """Encode a null bulk string."""
     return NIL2 if resp == 2 else NIL3
 
 
 def null_array(resp: int) -> bytes:
-    """Return the null of an array."""
+    """Encode a null array."""
     return b"*-1\r\n" if resp == 2 else NIL3
 
 
 def bulk_or_nil(resp: int, value: bytes | None) -> bytes:
-    """Return a bulk string, or a null for None."""
+    """Encode a bulk string, or a null for None."""
     return nil(resp) if value is None else bulk(value)
 
 
 def array(items: Sequence[bytes]) -> bytes:
-    """Return an array of encoded replies."""
+    """Encode an array of already encoded replies."""
     return b"".join((b"*%d\r\n" % len(items), *items))
 
 
 def bulks(values: Sequence[bytes]) -> bytes:
-    """Return an array of bulk strings."""
+    """Encode an array of bulk strings."""
     return array([b"$%d\r\n%b\r\n" % (len(value), value) for value in values])
 
 
 def request_parts(arguments: Sequence[bytes]) -> tuple[bytes, ...]:
-    """Return the pieces that a request is made of, an array of bulk strings, to be joined with those of others."""
+    """Encode a request as an array of bulk strings, in fragments that the caller joins with those of other requests."""
     if len(arguments) == 2:
         name, key = arguments
         if len(name) < _LENGTHS_COUNT and len(key) < _LENGTHS_COUNT:
@@ -93,50 +93,50 @@ def request_parts(arguments: Sequence[bytes]) -> tuple[bytes, ...]:
 
 
 def mapping(resp: int, pairs: Sequence[tuple[bytes, bytes]]) -> bytes:
-    """Return a map of encoded keys and values; in RESP2 a flat array."""
+    """Encode a map of already encoded keys and values. In RESP2 it is a flat array."""
     body = b"".join([key + value for key, value in pairs])
     return (b"*%d\r\n%b" % (2 * len(pairs), body)) if resp == 2 else (b"%%%d\r\n%b" % (len(pairs), body))
 
 
 def described(resp: int, named: Mapping[str, int | str | bytes]) -> bytes:
-    """Return a map of names to numbers, texts, and replies that are encoded."""
+    """Encode a map with string keys. Values are integers, strings, or already encoded replies (``bytes``)."""
     pairs = []
-    for name, fact in named.items():
-        pairs.append((text(name), fact if isinstance(fact, bytes) else text(fact) if isinstance(fact, str) else integer(fact)))
+    for name, value in named.items():
+        pairs.append((text(name), value if isinstance(value, bytes) else text(value) if isinstance(value, str) else integer(value)))
     return mapping(resp, pairs)
 
 
 def set_of(resp: int, items: Sequence[bytes]) -> bytes:
-    """Return a set of encoded replies; in RESP2 an array."""
+    """Encode a set of already encoded replies. In RESP2 it is an array."""
     return array(items) if resp == 2 else b"~%d\r\n%b" % (len(items), b"".join(items))
 
 
 def push(resp: int, items: Sequence[bytes]) -> bytes:
-    """Return a push message; in RESP2 an array."""
+    """Encode a push message. In RESP2 it is an array."""
     return array(items) if resp == 2 else b">%d\r\n%b" % (len(items), b"".join(items))
 
 
 def double(resp: int, number: float) -> bytes:
-    """Return a double; in RESP2 a bulk string."""
-    shown = b"%.17g" % number
-    return bulk(shown) if resp == 2 else b",%b\r\n" % shown
+    """Encode a double. In RESP2 it is a bulk string."""
+    formatted = b"%.17g" % number
+    return bulk(formatted) if resp == 2 else b",%b\r\n" % formatted
 
 
 def boolean(resp: int, value: bool) -> bytes:
-    """Return a boolean; in RESP2 the integer 0 or 1."""
+    """Encode a boolean. In RESP2 it is the integer 0 or 1."""
     if resp == 2:
         return ONE if value else ZERO
     return b"#t\r\n" if value else b"#f\r\n"
 
 
 def verbatim(resp: int, value: str) -> bytes:
-    """Return a plain text; in RESP2 a bulk string."""
+    """Encode a verbatim string of format ``txt``. In RESP2 it is a bulk string."""
     encoded = value.encode("utf-8", "surrogateescape")
     return bulk(encoded) if resp == 2 else b"=%d\r\ntxt:%b\r\n" % (len(encoded) + 4, encoded)
 
 
 def help_lines(command: str, lines: Iterable[str]) -> bytes:
-    """Return what a container command answers to HELP: simple strings, a frame around ``lines``."""
+    """Encode a container command's HELP reply: ``lines`` between the standard header and footer."""
     head = f"{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
     tail = ("HELP", "    Prints this help.")
     return array([simple(line.encode()) for line in (head, *lines, *tail)])

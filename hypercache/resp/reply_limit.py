@@ -1,8 +1,8 @@
 """The output limit, applied before a reply is built.
 
-A reply may exceed ``resp.output_max`` by the stored data that it returns: a client that asks for a large value gets it. What the
-limit bounds is repetition, as in ``MGET k k k …`` or ``SRANDMEMBER s -100000``, with which a short request could otherwise
-allocate any amount of memory.
+A reply may exceed ``resp.output_max`` by the stored data that it returns: a client that requests a large value gets it. The limit
+applies to repetition, as in ``MGET k k k …`` or ``SRANDMEMBER s -100000``, with which a short request could otherwise allocate any
+amount of memory.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ _DRAWS_PER_BATCH: Final = 1 << 16
 class Repeats:
     """Counts the bytes that one reply repeats.
 
-    A command that ``writes`` has the default limit whatever the setting is: replicas replay it, and all must decide alike.
+    A command that ``writes`` always uses the default limit, because replicas replay it and must reach the same result.
     """
 
     def __init__(self, session: Session, *, writes: bool = False) -> None:
-        self._left = OUTPUT_BUFFER_MAX_BYTES if writes else _limit(session)
+        self._remaining = OUTPUT_BUFFER_MAX_BYTES if writes else _limit(session)
         self._seen: set[Hashable] = set()
 
     def add(self, size: int, times: int = 1) -> None:
         """Count repetitions of an element of ``size`` bytes. Raises CommandError above the limit."""
-        self._left -= times * (size + _FRAMING_BYTES)
-        if self._left < 0:
+        self._remaining -= times * (size + _FRAMING_BYTES)
+        if self._remaining < 0:
             raise CommandError(_TOO_LARGE)
 
     def note(self, name: Hashable, size: int) -> None:

@@ -1,4 +1,4 @@
-"""Where one reply ends and the next begins, without decoding them."""
+"""Finds the boundaries of encoded replies without decoding them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import OK, error
 
 NO_ROOM: Final = b"-NOROOM\r\n"
-"""Stands between nodes for the reply to a command that was run, and did not fit into a frame with those before it."""
+"""Node-to-node placeholder for the reply to a command that ran, but whose reply did not fit in the frame."""
 
 _LINES: Final = frozenset(b"+-:_,#(")
 _BULK: Final = ord("$")
@@ -20,39 +20,39 @@ _HEADS_COUNT: Final = 1024
 _HEADS: Final = tuple([b"$%d" % size for size in range(_HEADS_COUNT)])
 
 
-def reply_end(data: bytes, at: int) -> int:
-    """Return where the reply ends that begins at ``at``. Raises MalformedMessageError where there is no whole reply there."""
+def reply_end(data: bytes, pos: int) -> int:
+    """Return the end of the reply that starts at the given offset. Raises MalformedMessageError if it is incomplete."""
     missing = 1
     try:
         while missing:
             missing -= 1
-            kind = data[at]
-            end = data.index(b"\r\n", at)
+            kind = data[pos]
+            end = data.index(b"\r\n", pos)
             if kind in _LINES:
-                at = end + 2
+                pos = end + 2
                 continue
-            count = int(data[at + 1 : end])
-            at = end + 2
+            count = int(data[pos + 1 : end])
+            pos = end + 2
             if kind in _BLOBS:
                 if count >= 0:
-                    at += count + 2
+                    pos += count + 2
             elif kind in _LISTS:
                 missing += max(count, 0)
             elif kind in _PAIRS:
                 missing += 2 * count + (kind == 0x7C)
             else:
                 raise MalformedMessageError(f"{kind:#x} begins no reply")
-            if at > len(data):
+            if pos > len(data):
                 break
     except (ValueError, IndexError):
         raise MalformedMessageError("the bytes are no whole reply") from None
-    if at > len(data):
+    if pos > len(data):
         raise MalformedMessageError("a reply is cut short")
-    return at
+    return pos
 
 
 def are_replies(data: bytes, count: int) -> bool:
-    """Say whether there are ``count`` replies, and nothing else."""
+    """Return True if the data is exactly ``count`` replies."""
     if (len(data) == len(OK) * count and data == OK * count) or _short_strings(data, count) is not None:
         return True
     try:
@@ -63,7 +63,7 @@ def are_replies(data: bytes, count: int) -> bool:
 
 
 def _short_strings(data: bytes, count: int) -> Iterator[tuple[bytes, bytes]] | None:
-    """Return the heads and values of ``count`` replies that all are short strings without a line break, as most are, else None."""
+    """Fast path: return header-value pairs if all replies are short bulk strings without line breaks, otherwise None."""
     if len(data) > count * _HEADS_COUNT:
         return None
     pieces = data.split(b"\r\n")
@@ -71,15 +71,15 @@ def _short_strings(data: bytes, count: int) -> Iterator[tuple[bytes, bytes]] | N
         return None
     heads, values = pieces[:-1:2], pieces[1::2]
     try:
-        # Where each head is that of the value behind it, nothing of a value was taken for a head.
-        sound = heads == [_HEADS[len(value)] for value in values] and not pieces[-1]
+        # If every header matches the length of its value, no part of a value was mistaken for a header.
+        valid = heads == [_HEADS[len(value)] for value in values] and not pieces[-1]
     except IndexError:
         return None
-    return zip(heads, values, strict=True) if sound else None
+    return zip(heads, values, strict=True) if valid else None
 
 
 def split_replies(data: bytes, count: int) -> list[bytes]:
-    """Return ``count`` replies, each by itself. Raises MalformedMessageError where there are not so many, or more."""
+    """Split data into exactly ``count`` replies. Raises MalformedMessageError if it has fewer or more."""
     if len(data) == len(OK) * count and data == OK * count:
         return [OK] * count
     if count == 1:
@@ -90,44 +90,44 @@ def split_replies(data: bytes, count: int) -> list[bytes]:
     if strings is not None:
         return [b"%b\r\n%b\r\n" % string for string in strings]
     replies = []
-    at = 0
+    pos = 0
     index = data.index
     try:
         for _ in range(count):
-            # What nearly all replies are, without a call for each.
-            kind = data[at]
-            end = index(b"\r\n", at) + 2
+            # Handle the common reply types inline, without a call per reply.
+            kind = data[pos]
+            end = index(b"\r\n", pos) + 2
             if kind == _BULK:
-                size = int(data[at + 1 : end - 2])
+                size = int(data[pos + 1 : end - 2])
                 if size >= 0:
                     end += size + 2
             elif kind not in _LINES:
-                end = reply_end(data, at)
-            replies.append(data[at:end])
-            at = end
+                end = reply_end(data, pos)
+            replies.append(data[pos:end])
+            pos = end
     except (ValueError, IndexError):
         raise MalformedMessageError("the bytes are no whole replies") from None
-    if at != len(data):
+    if pos != len(data):
         raise MalformedMessageError("something follows the replies")
     return replies
 
 
 def whole_replies(data: bytes) -> list[bytes]:
-    """Return all replies there are, each by itself. Raises MalformedMessageError where the last one is not whole."""
+    """Split data into replies. Raises MalformedMessageError if the last one is incomplete."""
     replies = []
-    at = 0
-    while at < len(data):
-        end = reply_end(data, at)
-        replies.append(data[at:end])
-        at = end
+    pos = 0
+    while pos < len(data):
+        end = reply_end(data, pos)
+        replies.append(data[pos:end])
+        pos = end
     return replies
 
 
 def fitting(data: bytes, room: int, longest: int, *, first: bool) -> bytes:
-    """Return replies as far as they fit; an error replaces each of the others.
+    """Replace the replies that do not fit in a message with errors.
 
-    ``room`` is the number of bytes for all of them, ``longest`` that for a single one. The ``first`` reply of a message may have
-    ``longest``, too.
+    ``room`` is the size limit for all replies together, and ``longest`` that for a single one. The ``first`` reply of a message is
+    subject only to ``longest``.
     """
     refusal = error(f"ERR a reply of more than {longest} bytes is not carried between nodes; ask the node that holds the key")
     kept: list[bytes] = []
@@ -142,7 +142,7 @@ def fitting(data: bytes, room: int, longest: int, *, first: bool) -> bytes:
 
 
 def elements(reply: bytes) -> list[bytes]:
-    """Return the elements of an array, each a reply by itself. Raises MalformedMessageError where it is no array."""
+    """Return the encoded elements of an array reply. Raises MalformedMessageError if it is not an array."""
     try:
         begin = reply.index(b"\r\n") + 2
         if reply[:1] != b"*":
@@ -154,5 +154,5 @@ def elements(reply: bytes) -> list[bytes]:
 
 
 def text_of(reply: bytes) -> bytes:
-    """Return what a bulk string holds."""
+    """Return the payload of a bulk string reply."""
     return reply[reply.index(b"\n") + 1 : -2]

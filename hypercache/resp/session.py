@@ -1,4 +1,4 @@
-"""What a connection remembers between two commands."""
+"""Per-connection state."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REPLY_SKIP_NEXT: Final = 3
 
 
 class Session:
-    """The state of one client connection."""
+    """The state of one client connection, passed to every command function."""
 
     __slots__ = (
         "account",
@@ -75,50 +75,50 @@ class Session:
         self.client_id = client_id
         self.keyspace = keyspace
         self.server = server
-        # `copied_ms`: when its client last asked for copies of what it had written (WAIT), Unix milliseconds.
+        # `copied_ms`: time of the client's last WAIT, in Unix milliseconds.
         self.connected_ms = self.last_ms = self.copied_ms = now_ms
-        # `waited_ns`: for how long a log was asked for leave to run the next commands, in nanoseconds.
+        # `waited_ns`: how long the next commands waited for the Raft log's read barrier.
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"
         self.address = "?:0"
         self.library_name = b""
         self.library_version = b""
-        self.certified = ""  # the user that its client's certificate names; empty for none
-        # `closing`: set by a command after whose reply the connection closes; `foreign`: it closes since what it speaks is HTTP.
+        self.certified = ""  # the user named by the client certificate; empty for none
+        # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
         self.closing = self.foreign = False
-        # `clustered`: it is a client of Redis Cluster, to whom this node is one of such a cluster: it answers of its own slots
-        # alone; `forwarded`: its commands come from another node, which takes this one for the primary of their keys: none is sent
-        # on; `scripted`: its commands are a script's.
+        # `clustered`: a Redis Cluster client, for which this node serves only its own slots.
+        # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
+        # `scripted`: the commands come from a script.
         self.clustered = self.forwarded = self.scripted = False
-        self.asked: list[bytes] | None = None  # the request that is being run for its client by itself: its reply may come later
-        self.asker: object | None = None  # the link of the node whose client it serves, where it is forwarded; None for none
-        # What its commands, which are scripts', make of a store that a log changes; None where they change their store.
+        self.asked: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
+        self.asker: object | None = None  # for a forwarded session, the link to the originating node
+        # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.
         self.draft: Draft | None = None
-        self.seen = 0  # the last request for others that began before its last reply left (`hypercache.proxy.reads`)
-        self.blocked: BlockedClient | None = None  # what its client waits for; None for nothing
-        self.channels: dict[Name, None] = {}  # what its client listens to
-        self.listens = [0, 0, 0]  # how many of these are channels, patterns, and channels of one slot
-        self.push: Callable[[bytes], None] = lambda _: None  # sends its client what it has not asked for
-        self.is_disconnected: Callable[[], bool] = lambda: False  # whether its client has closed, even if that is unread
-        # Notes what it reads, for a client that is to hear when that changes; None where nobody is.
+        self.seen = 0  # the last shared read that started before this client's last reply was sent (`hypercache.proxy.reads`)
+        self.blocked: BlockedClient | None = None  # set while the client is blocked on keys
+        self.channels: dict[Name, None] = {}  # Pub/Sub subscriptions
+        self.listens = [0, 0, 0]  # subscription counts: channels, patterns and shard channels
+        self.push: Callable[[bytes], None] = lambda _: None  # sends an out-of-band message to the client
+        self.is_disconnected: Callable[[], bool] = lambda: False  # whether the client has closed, even if EOF is unread
+        # CLIENT TRACKING state; None if tracking is off.
         self.tracking: Tracking | None = None
-        # Set by a command whose reply comes later, which itself returns None: called once with what takes the reply.
+        # To defer its reply, a command sets this and returns None. The engine calls it once, with a callback that takes the reply.
         self.later: Callable[[Callable[[bytes], None]], None] | None = None
         self.reset()
 
     def trust(self) -> None:
-        """Have it be no client's: whoever sends its commands may do everything, or has been asked for its rights."""
+        """Make this an internal session without ACL checks. The sender is privileged or has checked the permissions."""
         self.account, self.authenticated = NODE, True
 
     @property
     def is_plain(self) -> bool:
-        """Whether its commands are run and answered like anybody's, but for MULTI."""
+        """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
         plain = self.reply_mode == REPLY_ON and self.trace is None
         return plain and not self.no_touch and not self.only_listens and (self.tracking is None or self.tracking.is_plain)
 
     @property
     def only_listens(self) -> bool:
-        """Whether its client can ask for little: it listens, and could not tell replies from messages."""
+        """Whether the client is in RESP2 subscriber mode, which allows only a few commands."""
         return bool(self.channels) and self.resp == 2
 
     def reset(self) -> None:
@@ -133,13 +133,13 @@ class Session:
         self.resp = 2  # the protocol version of the replies, 2 or 3
         self.name = b""
         self.account = self.server.users.default
-        self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are served
+        self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
         self.server.users.introduce(self)
         self.reply_mode = REPLY_ON
         self.no_evict = False
         self.no_touch = False
-        self.readonly = False  # READONLY's state: its reads may be served by a replica
+        self.readonly = False  # set by READONLY: a replica may serve its reads
         self.asking = False  # the next command was redirected by -ASK
-        self.trace: object | None = None  # what the next command belongs to (`hypercache.resp.stats.tracing`)
-        self.transaction: Transaction | None = None  # the commands since MULTI
-        self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # what EXEC depends on: what the keys were like
+        self.trace: object | None = None  # the trace for the next command (`hypercache.resp.stats.tracing`)
+        self.transaction: Transaction | None = None  # the commands queued since MULTI
+        self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # watched keys with their version marks at the time of WATCH

@@ -1,4 +1,4 @@
-"""The command table: all that is to be known of a command stands on it; nobody else keeps a list of names."""
+"""Command declarations and the command table. A `Command` holds all metadata of one command."""
 
 from __future__ import annotations
 
@@ -18,44 +18,47 @@ from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
 
 CommandFunction = Callable[[Session, list[bytes]], bytes | None]
-"""Takes the session and the arguments, the name first; returns the encoded reply, or None where it comes by `Session.later`; raises
-CommandError."""
+"""A command's implementation.
+
+It receives the session and the arguments, starting with the command name. It returns the encoded reply, or None if the reply is
+deferred through `Session.later`. It raises CommandError to reply with an error.
+"""
 
 Walk = Generator[Callable[[], Any] | None, Any, bytes | Pieces]
-"""A command that is being run in steps (`hypercache.resp.execution.incremental`)."""
+"""A generator that runs a command incrementally (`hypercache.resp.execution.incremental`)."""
 
 EVERYWHERE: Final[set[str]] = set()
-"""The names of the commands whose declaration says that they are for all slots of a store (`Command.everywhere`)."""
+"""Names of the commands that apply to all slots of a store (`Command.everywhere`)."""
 
 
 _TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
 """The command groups whose writes need the feature ``TYPES``."""
 
 KeyFinder = Callable[[Sequence[bytes]], Sequence[int]]
-"""Takes a request; returns the places of its keys."""
+"""Takes a request and returns the argument indexes of its keys."""
 
 
 class Needs(IntEnum):
-    """What a command needs to know of what is under its keys. What is missing is fetched first, from where it may be."""
+    """How much of its keys' state a command reads. Missing state is fetched before the command runs."""
 
     NOTHING = 0
-    """It sets its keys, whatever was there."""
+    """The command overwrites its keys regardless of their state."""
     KEY = 1
-    """Whether there is a key, and for how long: what an origin holds besides is none of its business."""
+    """The command reads a key's existence and TTL. Keys that only an origin has are not loaded."""
     VALUE = 2
-    """The value: to answer with it, to change a part of it, to put it elsewhere."""
+    """The command reads the value: to return it, modify it or copy it."""
 
 
 class Blocks(msgspec.Struct, frozen=True):
-    """How a command waits that answers nil where there is nothing yet (`hypercache.resp.execution.blocking`).
+    """Declares a blocking command, whose function returns nil if there is no data yet (`hypercache.resp.execution.blocking`).
 
     Attributes:
-        kind: the type of the values that it waits for.
-        seconds: returns for how long a request waits: 0 for ever; None where it does not wait, or is wrong.
-        shared: whether what comes is for everybody who waits, not for the first.
-        gone: the error line for whoever waits for a key that is deleted, or gets a value of another kind; empty where one waits on.
-        settle: for a request that depends on when it was made: returns what must be asked first, and what makes of the answer a
-            request that does not; None for one that never did.
+        kind: the value type that the command waits for.
+        seconds: returns a request's timeout: 0 for forever, None if the request does not block or is invalid.
+        shared: whether new data serves all waiters instead of only the first.
+        gone: the error text if an awaited key is deleted or changes type; empty to keep waiting.
+        settle: for requests that depend on the time of the call, such as ``XREAD … $``. Returns a query to run first, and a
+            function that builds a time-independent request from its reply. Returns None if the request needs no such step.
     """
 
     kind: str
@@ -66,11 +69,11 @@ class Blocks(msgspec.Struct, frozen=True):
 
 
 class Part(msgspec.Struct, frozen=True, gc=False):
-    """What one node does of a command that is split.
+    """One node's part of a split command.
 
     Attributes:
-        request: the command with those of the keys that are its own.
-        places: where in the whole command's keys these stand, from 0.
+        request: the command with only this node's keys.
+        places: the 0-based positions of those keys among all keys of the original command.
     """
 
     request: list[bytes]
@@ -78,16 +81,16 @@ class Part(msgspec.Struct, frozen=True, gc=False):
 
 
 Joiner = Callable[[Sequence[Part], Sequence[bytes]], bytes]
-"""Makes one reply of those to a command's parts."""
+"""Combines the replies to a split command's parts into one reply."""
 
 
 class Shares(msgspec.Struct, frozen=True):
-    """How a command is answered that is for all slots of a store.
+    """One scatter-gather step of a command that applies to all slots of a store.
 
     Attributes:
-        entry: what every node is asked of the slots that it serves, one of `hypercache.resp.commands.cluster.shard_queries`.
-        arguments: its arguments behind the ring's version.
-        join: makes one reply of theirs, or says what is to be asked next; there is no error among them.
+        entry: the command that each node runs on its own slots, from `hypercache.resp.commands.cluster.shard_queries`.
+        arguments: that command's arguments after the ring version.
+        join: receives the nodes' replies, none of which is an error. Returns the final reply or the next step.
     """
 
     entry: Command
@@ -96,48 +99,49 @@ class Shares(msgspec.Struct, frozen=True):
 
 
 class Command(msgspec.Struct):
-    """One command, or one subcommand of a container such as CLIENT.
+    """A command, or a subcommand of a container such as CLIENT.
 
     Attributes:
-        name: in lower case; a subcommand's is ``client|kill``.
-        function: what it does.
-        arity: how many arguments, the name included; negative: at least that many.
-        flags: Redis' names: ``readonly write denyoom fast admin noscript loading stale no_auth …``.
-        keys: first key, last key, step, as COMMAND INFO reports them; zeros for none.
-        find_keys: returns where in a request the keys stand, where ``keys`` does not say it: their number is an argument, or an
-            option names one. Nothing for a request that is wrong: the command itself says so.
-        group: the family, as COMMAND DOCS names it.
-        since: the Redis version that brought it.
-        summary: one line.
-        subcommands: of a container, by name without the container's.
-        access: how it uses its keys, as COMMAND GETKEYSANDFLAGS answers: ``OW update``; where they differ, ``RW access delete, OW
-            update``: the last is for all that follow. Empty: as its flags suggest.
-        find_access: returns that for a request, where it depends on the arguments.
-        needs: what must be known of its keys before it runs.
-        options: what may follow its least number of arguments and makes it need more.
-        joiner: makes one reply of those to its parts, so that its keys may be in several slots; None where they must share one.
-        blocks: how it waits where there is nothing yet; None where it does not.
-        answers_later: whether its reply may come by `Session.later` though it is on data.
-        runs_script: whether it runs a script: that may take long, and no log may hold it.
-        steps: for a command on the whole store, which may take long: does the same as ``function``, others being served between its
-            steps (`hypercache.resp.execution.incremental`). None for any other.
-        shares: for a command that is for all slots of a store: what every node is asked of its own ones. None for any other.
-        flushes: whether it empties a ``store`` or ``all``, on all nodes.
-        cluster_wide: whether it is about what all nodes agree on, so that one may have another answer it.
+        name: lower-case name; ``client|kill`` for a subcommand.
+        function: the implementation.
+        arity: the number of arguments including the name; if negative, the minimum.
+        flags: Redis' command flags: ``readonly write denyoom fast admin noscript loading stale no_auth …``.
+        keys: first key, last key and step, as in COMMAND INFO; zeros for no keys.
+        find_keys: returns a request's key indexes if ``keys`` cannot express them, as with a ``numkeys`` argument. For an invalid
+            request it returns no indexes, and the command reports the error.
+        group: the command group in COMMAND DOCS.
+        since: the Redis version that introduced the command.
+        summary: one-line description.
+        subcommands: a container's subcommands, by their name without the container prefix.
+        access: key access flags as in COMMAND GETKEYSANDFLAGS, such as ``OW update``. Commas separate the flags of successive keys,
+            and the last entry applies to all remaining keys. If empty, it is derived from ``flags``.
+        find_access: returns ``access`` for a request, if it depends on the arguments.
+        needs: the key state that must be loaded before the command runs.
+        options: optional arguments that raise ``needs``, such as GET for SET.
+        joiner: combines the replies of a split command, which allows keys in several slots. If None, all keys must share a slot.
+        blocks: the blocking behaviour; None for a non-blocking command.
+        answers_later: whether this data command may defer its reply through `Session.later`.
+        runs_script: whether it runs a script. Such a command may take long and never enters a Raft log.
+        steps: an incremental version of ``function`` for a slow command on the whole store. Other clients are served between its
+            steps (`hypercache.resp.execution.incremental`).
+        shares: for a command on all slots of a store, returns the first scatter-gather step.
+        flushes: whether it flushes one ``store`` or ``all`` stores, on all nodes.
+        cluster_wide: whether it concerns cluster-wide state, so that any node can serve it.
         wants: returns the feature (`hypercache.cluster.features.FEATURES`) that the cluster must support for a request to run,
             empty for none. None if no request needs one. The default for writes to collections and streams is ``TYPES``.
-        belongs: the categories that it is in besides those that its flags tell, where they are not its group's (`categories`).
-        categories: all that it is in, of `hypercache.resp.metadata.categories`.
-        channels: which of its arguments are channels, so that users need a right to them: the first (``publish``), all
-            (``subscribe``), or all as patterns (``patterns``); ``leave``: all, and no right is needed. No key is among them then.
-        reaches: returns the error line to a user who may not read all keys, where a request reads others than it names; else "".
-        between_nodes: whether nodes alone have a use for it: who may not do everything may not do this.
-        logged: whether a log may hold it. All members run it then, by the log's time and luck alone. `CommandTable.of` says so of
-            HyperCache's own writes; members may lack those of plug-ins.
-        calls: how often it was called.
-        durations: how long it took each time, until its reply was ready; of one that blocks, only where it did not.
-        failures: how often it answered with an error.
-        rejections: how often it was refused before it ran.
+        belongs: ACL categories in addition to those implied by ``flags``. If set, they replace the category of ``group``.
+        categories: all of its ACL categories (`hypercache.resp.metadata.categories`).
+        channels: the arguments that are checked as channels instead of keys: the first (``publish``), all (``subscribe``), or all
+            as patterns (``patterns``). With ``leave``, all are channels and need no permission.
+        reaches: if a request reads keys that it does not name, returns the error text for users who may not read all keys;
+            otherwise "".
+        between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
+        logged: whether it may enter a Raft log. All members then run it with the log's clock and random numbers. `CommandTable.of`
+            sets this only for built-in writes, because a member may lack a plug-in.
+        calls: the number of calls.
+        durations: histogram of the time until the reply was ready, excluding calls that blocked.
+        failures: the number of error replies.
+        rejections: the number of calls refused before running.
     """
 
     name: str
@@ -186,24 +190,24 @@ class Command(msgspec.Struct):
     rejections: int = 0
 
     def __post_init__(self) -> None:
-        # A plug-in may have them wrong; whoever loads it says so.
+        # A plug-in may pass malformed keys; the plug-in loader reports that.
         first, last = (*self.keys, 0, 0)[:2]
         self.has_keys = first > 0 or self.find_keys is not None
-        # Where the key stands of a command that has one and no more.
+        # The key's index if the command has exactly one key, otherwise 0.
         self.only_key = first if first == last and self.find_keys is None else 0
-        # Whether it may wait, or be run in steps.
+        # Whether the command may block or run incrementally.
         self.takes_time = self.blocks is not None or self.steps is not None
         self.min_arguments = abs(self.arity)
         self.max_arguments = self.arity if self.arity > 0 else 1 << 62
         self.denies_oom = "denyoom" in self.flags
         self.before_auth = "no_auth" in self.flags
-        # A command on data leaves the connection and the settings as they are; the engine need not look at them again.
+        # A data command changes neither the session nor the settings, so the engine need not reload them.
         self.touches_session = self.flags.isdisjoint(("readonly", "write"))
         self.access = self.access or ("RO access" if "readonly" in self.flags else "RW access update")
         self.deletes = "delete" in self.access
         self.categories = categories_of(self)
         self.everywhere = bool(self.flushes or self.shares)
-        # Whether nothing has to be seen to around its function, unless it finds nothing and waits.
+        # Whether the function can be called without special handling, unless the command blocks.
         others = self.steps is not None or self.answers_later or self.runs_script or self.everywhere or self.cluster_wide
         self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
         if self.everywhere:
@@ -213,21 +217,21 @@ class Command(msgspec.Struct):
                 each.cluster_wide = True
 
     def fresh(self) -> Command:
-        """Return a copy whose counters are its own."""
-        # What `__post_init__` made of the declaration is copied too.
-        made = copy(self)
+        """Return a copy with its own counters, set to zero."""
+        # This also copies the fields derived in `__post_init__`.
+        clone = copy(self)
         if self.subcommands:
-            made.subcommands = {name: command.fresh() for name, command in self.subcommands.items()}
-        made.calls = made.failures = made.rejections = 0
-        made.durations = Durations()
-        return made
+            clone.subcommands = {name: command.fresh() for name, command in self.subcommands.items()}
+        clone.calls = clone.failures = clone.rejections = 0
+        clone.durations = Durations()
+        return clone
 
     def accepts(self, count: int) -> bool:
-        """Say whether ``count`` arguments, the name included, fit the arity."""
+        """Return True if ``count`` arguments, including the name, satisfy the arity."""
         return self.min_arguments <= count <= self.max_arguments
 
     def access_of(self, request: Sequence[bytes]) -> list[str]:
-        """Return how a request uses its keys, one after the other; the last is for all that follow."""
+        """Return the access flags of a request's keys in order. The last entry applies to all remaining keys."""
         return (self.access if self.find_access is None else self.find_access(request)).split(",")
 
     def unsupported_error(self, request: Sequence[bytes], unsupported: Mapping[str, str]) -> str | None:
@@ -235,7 +239,7 @@ class Command(msgspec.Struct):
         return unsupported.get(self.wants(request)) if unsupported and self.wants is not None else None
 
     def needs_of(self, request: list[bytes]) -> Needs:
-        """Return what it needs with these arguments."""
+        """Return the key state that this request needs."""
         if not self.options or len(request) == self.min_arguments:
             return self.needs
         given = map(bytes.upper, request[self.min_arguments :])
@@ -271,7 +275,7 @@ def command(
     reaches: Callable[[Sequence[bytes]], str] | None = None,
     between_nodes: bool = False,
 ) -> Callable[[CommandFunction], Command]:
-    """Declare the decorated function as a command; `Command` says what the arguments mean."""
+    """Declare the decorated function as a command. `Command` documents the parameters."""
     if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
         wants = _wants_types
 
@@ -324,7 +328,7 @@ def container(
     usage_flags: str = "loading stale",
     **more: Any,
 ) -> Command:
-    """Declare a command of which only subcommands run: with ``usage``, HELP is one, too. ``more`` goes to `command`."""
+    """Declare a command that only groups subcommands. ``usage`` adds a HELP subcommand. ``more`` is passed to `command`."""
 
     def refuse(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
@@ -335,10 +339,10 @@ def container(
 
 
 def help_command(of: str, lines: Iterable[str], *, flags: str = "loading stale", **more: Any) -> Command:
-    """Declare the subcommand HELP of a container; ``more`` goes to `command`."""
-    answer = help_lines(of.upper(), lines)
+    """Declare the HELP subcommand of a container. ``more`` is passed to `command`."""
+    reply = help_lines(of.upper(), lines)
     summary = "Returns helpful text about the different subcommands."
-    return command(f"{of}|help", 2, flags, summary, **more)(lambda session, args: answer)
+    return command(f"{of}|help", 2, flags, summary, **more)(lambda session, args: reply)
 
 
 def _wants_types(request: Sequence[bytes]) -> str:
@@ -359,13 +363,13 @@ def _gated(function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -
 
 
 class CommandTable:
-    """The commands of a node, with counters of its own."""
+    """A node's commands. Each table has its own counters."""
 
     def __init__(self, commands: list[Command]) -> None:
         self.commands = {command.name: command.fresh() for command in commands}
-        # The usual spellings of a name, all lower and all upper case, to the command; the hot path looks here.
+        # Commands by all-lower-case and all-upper-case name, for the hot path.
         self.by_spelling: dict[bytes, Command] = {}
-        # What COMMAND INFO and COMMAND DOCS answer, by what describes a command, its name and the protocol.
+        # Cached COMMAND INFO and COMMAND DOCS replies, by encoder, command name and protocol version.
         self.told: dict[tuple[Callable[[int, Command], bytes], str, int], bytes] = {}
         for name, entry in self.commands.items():
             self.by_spelling[name.encode()] = entry
@@ -373,7 +377,7 @@ class CommandTable:
 
     @classmethod
     def of(cls, *modules: ModuleType) -> CommandTable:
-        """Return the table of all commands that these modules of HyperCache declare; subcommands come with their containers."""
+        """Build a table from the commands that built-in modules declare. Subcommands are included through their containers."""
         found = [entry for module in modules for entry in vars(module).values() if isinstance(entry, Command)]
         table = cls([entry for entry in found if "|" not in entry.name])
         for entry in table.commands.values():
@@ -382,28 +386,28 @@ class CommandTable:
         return table
 
     def extended(self, commands: Iterable[Command]) -> CommandTable:
-        """Return a table that has further commands too; one of a name that there is already takes its place."""
+        """Return a new table with additional commands. A command replaces an existing one of the same name."""
         return CommandTable([*self.commands.values(), *commands])
 
     def find(self, name: bytes) -> Command | None:
-        """Return a command by its name in any case, None where there is none."""
+        """Look up a command by name, ignoring case. Returns None if it is unknown."""
         return self.by_spelling.get(name) or self.by_spelling.get(name.upper())
 
     def resolve(self, args: list[bytes]) -> Command | None:
-        """Return the command, or the subcommand, that these arguments call; None where there is none."""
+        """Return the command or subcommand that a request calls, or None if it is unknown."""
         entry = self.find(args[0])
         if entry is not None and entry.subcommands and len(args) > 1:
             return entry.subcommands.get(args[1].lower())
         return entry
 
     def named(self, name: bytes) -> Command | None:
-        """Return a command, or the subcommand ``container|name``; None where there is none."""
+        """Look up a command, or a subcommand as ``container|name``. Returns None if it is unknown."""
         container, bar, sub = name.partition(b"|")
         entry = self.find(container)
         return entry.subcommands.get(sub.lower()) if entry is not None and bar else entry
 
     def called(self) -> list[Command]:
-        """Return the commands and subcommands that were called, or refused."""
+        """Return the commands and subcommands that have been called or rejected."""
         entries = [each for entry in self.commands.values() for each in (entry, *entry.subcommands.values())]
         return [each for each in entries if each.calls or each.rejections]
 

@@ -1,4 +1,4 @@
-"""What the commands of cluster clients need to know of the cluster, as structural types, and the cluster of a node by itself."""
+"""The cluster topology as seen by the CLUSTER commands, and its single-node implementation."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ class TopologyNode(msgspec.Struct, frozen=True):
     """A node that may hold slots."""
 
     node_id: int
-    host: str = ""  # where clients reach it; empty where that is not known
-    port: int = 0  # its port for clients; 0 where that is not known
-    cluster_port: int = 0  # its port for other nodes; 0 likewise
+    host: str = ""  # host for clients; empty if unknown
+    port: int = 0  # client port; 0 if unknown
+    cluster_port: int = 0  # peer port; 0 if unknown
     is_self: bool = False
-    is_down: bool = False  # whether the cluster holds it for dead
-    is_suspected: bool = False  # whether this node does
-    is_linked: bool = True  # whether there is a link to it; that to oneself always is
-    plain_port: int = 0  # of the node that is asked its port for all clients, where those of Redis Cluster have another; else 0
+    is_down: bool = False  # the cluster has declared it dead
+    is_suspected: bool = False  # this node suspects it
+    is_linked: bool = True  # a link to it is up; always True for this node
+    plain_port: int = 0  # for this node, the standalone port if cluster clients use a separate port; otherwise 0
 
 
 class TopologyLink(msgspec.Struct, frozen=True):
@@ -37,15 +37,15 @@ class TopologyLink(msgspec.Struct, frozen=True):
 
     node_id: int
     dialled: bool  # whether this node opened it
-    waiting_bytes: int  # what waits to be sent
+    waiting_bytes: int  # bytes in the send buffer
 
 
 class Topology(Protocol):
-    """Who holds which slots; `hypercache.cluster.topology.ClusterTopology` is the one of a cluster, `Alone` of a node without."""
+    """Slot ownership. Implemented by `hypercache.cluster.topology.ClusterTopology` and, without a cluster, by `Alone`."""
 
     @property
     def own_id(self) -> int:
-        """The node that is asked."""
+        """This node's ID."""
 
     @property
     def version(self) -> int:
@@ -53,21 +53,21 @@ class Topology(Protocol):
 
     @property
     def primaries(self) -> Sequence[int]:
-        """Of each slot, its primary; 0 where there is none."""
+        """The primary of each slot; 0 if it has none."""
 
     @property
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
-        """Encoded replies, by what they answer; another mapping with each change of anything here but the links."""
+        """Cache of encoded replies. It is replaced whenever anything except the links changes."""
 
     def nodes(self) -> Sequence[TopologyNode]:
-        """Return the nodes, by id."""
+        """Return the nodes, ordered by ID."""
 
     def links(self) -> Iterable[TopologyLink]:
         """Return the links to other nodes."""
 
 
 class Alone:
-    """A node by itself as a cluster: the primary of all slots. Its host is unknown, so clients take the one they asked."""
+    """Topology of a standalone node, the primary of all slots. Its host is empty, so clients use the one they connected to."""
 
     version = 1
 
@@ -78,39 +78,39 @@ class Alone:
 
     @property
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
-        """Nothing is kept: the port may change, and all slots are one range."""
+        """Cache nothing: the port may change, and a single slot range is cheap to encode."""
         return {}
 
     def nodes(self) -> list[TopologyNode]:
-        """Return the node."""
+        """Return this node."""
         port = self._server.parameters.all().get("port")
         return [TopologyNode(self.own_id, port=int(port.read()) if port is not None else 0, is_self=True)]
 
     def links(self) -> list[TopologyLink]:
-        """Return nothing."""
+        """Return no links."""
         return []
 
 
 def shown_id(node_id: int, *, plain: bool = False) -> bytes:
-    """Return a node's id as cluster clients expect it: 40 hexadecimal digits that end with it.
+    """Format a node ID for cluster clients: 40 hexadecimal digits that end with the ID.
 
-    Many programs show only the first eight, so these are a hash of the id. ``plain`` gives another id, for the node's port for all
-    clients where that is listed separately.
+    Many tools show only the first 8 digits, so the ID is prefixed with its hash. ``plain`` yields a different ID, for the node's
+    standalone port if that is listed separately.
     """
     return b"%0*x%0*x" % (_HALF_DIGITS, xxh64_intdigest(b"%d" % node_id, int(plain)), _ID_DIGITS - _HALF_DIGITS, node_id)
 
 
-def node_of(shown: bytes) -> int:
-    """Return the node that an id stands for, also in the form of the first release, which began with zeros; 0 for none."""
+def node_of(hex_id: bytes) -> int:
+    """Parse a 40-digit node ID, including the zero-padded form of the first release. Returns 0 if it is invalid."""
     try:
-        node_id = int(shown[_HALF_DIGITS:], 16)
+        node_id = int(hex_id[_HALF_DIGITS:], 16)
     except ValueError:
         return 0
-    return node_id if shown.lower() in (shown_id(node_id), b"%0*x" % (_ID_DIGITS, node_id)) else 0
+    return node_id if hex_id.lower() in (shown_id(node_id), b"%0*x" % (_ID_DIGITS, node_id)) else 0
 
 
 def slot_ranges(primaries: Sequence[int]) -> list[tuple[int, int, int]]:
-    """Return the runs of slots with the same primary: first, last, primary; those without one are left out."""
+    """Return (first, last, primary) for each range of slots with the same primary. Slots without one are omitted."""
     ranges = []
     first = 0
     for slot in range(1, len(primaries) + 1):

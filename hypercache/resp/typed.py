@@ -1,4 +1,4 @@
-"""Values that are no strings, as commands get them and give them back."""
+"""Helpers for commands that read and write values other than strings."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ _Value = TypeVar("_Value")
 
 
 def look_up(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
-    """Return a value to be read, None where there is none; it counts as used unless the client asked that its reads do not.
+    """Return a value for reading, or None if the key is missing. It counts as accessed unless the client has set NO-TOUCH.
 
     Raises:
-        CommandError: the key holds something else.
+        CommandError: the key has another type.
     """
     value: Any = session.store.peek(key) if session.no_touch else session.store.get(key)
     return value if value is None or type(value) is kind else _current(session, key, value, kind)
 
 
 def own(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
-    """Return a value that may be changed in place, None where there is none. Who changes it says so by `changed`, whatever happens.
+    """Return a value that may be modified in place, or None if the key is missing.
 
-    So whatever may be refused is refused before.
+    Every modification must be followed by a call to `changed`, so validate the request before modifying the value.
 
     Raises:
-        CommandError: the key holds something else, or the cluster supports only strings.
+        CommandError: the key has another type, or the cluster supports only strings.
     """
     if session.server.unsupported:
         _require_types(session)
@@ -48,16 +48,16 @@ def _require_types(session: Session) -> None:
 
 
 def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _Value | None:
-    """Return a value of a kind parts of which may have expired, without these."""
-    held = type_of(value)
-    if not issubclass(held.values, kind):
+    """Check a value's type and return it without its expired parts, such as hash fields."""
+    value_type = type_of(value)
+    if not issubclass(value_type.values, kind):
         raise CommandError(WRONG_TYPE)
-    current: _Value | None = value if held.parts is None else session.store.current(key, value)
+    current: _Value | None = value if value_type.parts is None else session.store.current(key, value)
     return current
 
 
 def stored(session: Session, key: bytes, value: Any, family: str, event: str) -> None:
-    """Put a new value in the place of whatever was there, for a command that stores a result; an empty one deletes the key."""
+    """Store a command's result, replacing the key's value and TTL. An empty value deletes the key."""
     if value:
         if session.server.unsupported and type(value) is not bytes:
             _require_types(session)
@@ -68,15 +68,16 @@ def stored(session: Session, key: bytes, value: Any, family: str, event: str) ->
 
 
 def changed(session: Session, key: bytes, value: Any, family: str, event: str, by: Sequence[bytes] | None) -> None:
-    """Take back a value that was changed, or is new. An empty one is no value: the key is deleted.
+    """Write back a modified or new value. An empty value deletes the key.
 
     Args:
-        session: whose command it was.
+        session: the session that runs the command.
         key: the key.
-        value: the value.
-        family: the class of keyspace notifications that the event belongs to, as ``notify-keyspace-events`` names it.
-        event: the event; empty for none.
-        by: a command that makes this value of the one before on any node, whatever the time and the luck there (`Store.replace`).
+        value: the modified or new value.
+        family: the event's class letter, as in ``notify-keyspace-events``.
+        event: the keyspace event; empty for none.
+        by: a deterministic command that turns the old value into this one on any node (`Store.replace`). It must not depend on the
+            clock or on random numbers.
     """
     if value:
         if session.server.unsupported and type(value) is not bytes:

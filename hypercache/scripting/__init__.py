@@ -1,1 +1,1 @@
-"""Lua for scripts: a world that they cannot leave, with the libraries that Redis has in it."""
+"""Sandboxed Lua runtime with the libraries that Redis provides to scripts."""

@@ -1,4 +1,4 @@
-"""Libraries of functions, as all members know them."""
+"""Function libraries as they are replicated to all members."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ class LibraryFunction(msgspec.Struct, frozen=True):
     """A function of a library."""
 
     name: str
-    description: bytes | None = None  # what its author says of it; None for nothing
-    flags: tuple[str, ...] = ()  # what it says of itself, by Redis' names
+    description: bytes | None = None  # optional description
+    flags: tuple[str, ...] = ()  # Redis' flag names
 
 
 class Library(msgspec.Struct, frozen=True):
@@ -23,11 +23,11 @@ class Library(msgspec.Struct, frozen=True):
 
     name: str
     code: bytes
-    functions: tuple[LibraryFunction, ...]  # what it registers, in that order
+    functions: tuple[LibraryFunction, ...]  # in order of registration
 
 
 def twin_of(libraries: Iterable[Library]) -> str:
-    """Return the name of a function that is there twice, in whichever case; empty where none is."""
+    """Return the name of a function that is defined twice, ignoring case, or "" if there is none."""
     seen: set[str] = set()
     for library in libraries:
         for function in library.functions:

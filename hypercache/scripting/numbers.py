@@ -1,4 +1,4 @@
-"""What Lua 5.1 cannot do with numbers by itself: convert floats to and from bytes."""
+"""Conversions between floats and bytes, which Lua 5.1 lacks."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 
 def float_text(layout: bytes, number: float) -> bytes:
-    """Return a number as bytes: ``>f``, ``<d`` … as `struct` has them; what is too large for it is infinite."""
+    """Pack a float with a `struct` format such as ``>f`` or ``<d``. An overflow yields infinity."""
     try:
         return struct.pack(layout.decode(), number)
     except OverflowError:
@@ -16,13 +16,13 @@ def float_text(layout: bytes, number: float) -> bytes:
 
 
 def float_of(layout: bytes, text: bytes) -> float:
-    """Return the number that bytes stand for."""
+    """Unpack a float."""
     number: float = struct.unpack(layout.decode(), text)[0]
     return number
 
 
 def packed_float(number: float) -> bytes:
-    """Return a number in MessagePack: in 4 bytes where that loses nothing."""
+    """Encode a float as MessagePack, in 4 bytes if that is lossless."""
     short = float_text(b">f", number)
     return b"\xca" + short if float_of(b">f", short) == number else b"\xcb" + float_text(b">d", number)
 
@@ -32,4 +32,4 @@ FUNCTIONS: Final = {
     "float_of": float_of,
     "packed_float": packed_float,
 }
-"""By the names under which scripts' libraries know them."""
+"""The functions by the names that the Lua libraries use."""

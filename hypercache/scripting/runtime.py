@@ -1,4 +1,4 @@
-"""Lua 5.1 with what Redis puts into it, and nothing else within reach (``sandbox.lua``).
+"""Sandboxed Lua 5.1 runtime with Redis' scripting API (``sandbox.lua``).
 
 The interpreter is LuaJIT 2.1 with the compiler off and the FFI never loaded. It is maintained, unlike Lua 5.1.5, and it switches to
 hashing whole strings when they collide. ``translation.py`` and ``lua51.lua`` cover its differences from Lua 5.1.
@@ -23,65 +23,65 @@ from hypercache.scripting.translation import translate
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_PARTS: Final = ("order", "lua51", "replies", "registering", "cjson", "cmsgpack", "struct")
+_LUA_MODULES: Final = ("order", "lua51", "replies", "registering", "cjson", "cmsgpack", "struct")
 _ARGUMENTS_MAX_COUNT: Final = 200
-"""With more of them, they are handed over in tables: Lua's stack is bounded."""
+"""More arguments than this are passed in tables, because Lua's stack is limited."""
 
 _NO_MEMORY: Final = "not enough memory for scripts"
-_REFUSAL: Final = f"-ERR {_NO_MEMORY}\r\n".encode()
+_NO_MEMORY_REPLY: Final = f"-ERR {_NO_MEMORY}\r\n".encode()
 _QUICKLY_COLLECTED_BYTES: Final = 4 * MIB
 
 
 class ScriptError(HyperCacheError):
-    """A script, or a library, cannot be compiled; the text says why."""
+    """A script or library failed to compile or load."""
 
 
 class Host(Protocol):
-    """What scripts can ask for; nothing of it raises."""
+    """The server functions that scripts can call. None of them raises."""
 
     def invoke(self, *arguments: Any) -> Any:
         """Run a command.
 
-        Returns a number, a text, False or None if the script gets just that. Else it returns a RESP reply and ``reply``, or an
-        error line and ``refused``.
+        Returns an integer, a string, False or None if the script gets that value directly. Otherwise returns a pair: a RESP reply
+        and ``reply``, or an error text and ``refused``.
         """
         ...
 
     def allows(self, *arguments: Any) -> Any:
-        """Say whether the client's user may run a command; None and the line of an error where there is none."""
+        """Return whether the client's user may run a command, or None and an error text if the command is invalid."""
         ...
 
     def interrupt(self) -> bytes | None:
-        """Be asked every few thousand instructions; return the line of the error with which the script must end, else None."""
+        """Return an error text to abort the script, or None. Called every few thousand instructions."""
         ...
 
     def setresp(self, protocol: int) -> None:
-        """Have commands answer in another version of the protocol."""
+        """Set the protocol version for the replies of the script's commands."""
         ...
 
     def log(self, level: int, text: bytes) -> None:
-        """Log a line: 0 for debug to 3 for a warning."""
+        """Log a line at a level from 0 (debug) to 3 (warning)."""
         ...
 
     def name(self) -> bytes:
-        """Return the name of what runs, for errors."""
+        """Return the name of the running script, for error messages."""
         ...
 
 
 class Function(msgspec.Struct, frozen=True):
-    """A function of a library."""
+    """A function registered by a library."""
 
     name: bytes
-    callback: Any  # what `Runtime.run` takes
-    description: bytes | None  # what its author says of it; None for nothing
-    flags: tuple[bytes, ...]  # as `redis.register_function` got them
+    callback: Any  # the Lua function, for `Runtime.run`
+    description: bytes | None  # optional description
+    flags: tuple[bytes, ...]  # as passed to `redis.register_function`
 
 
 class Runtime:
-    """A Lua state of its own; scripts see what earlier ones left there.
+    """One Lua state, shared by all scripts that run in it.
 
-    ``version`` is the Redis version that scripts see, ``seed`` has 48 random bits. ``memory`` is the limit in bytes; a single step
-    may exceed it by as much again.
+    ``version`` is the Redis version that scripts see. ``seed`` has 48 random bits. ``memory`` is the limit in bytes; a single step
+    may reach twice that.
     """
 
     def __init__(self, host: Host, *, version: str, seed: int, memory: int) -> None:
@@ -112,32 +112,32 @@ class Runtime:
             "seed": seed,
             "memory": memory / 1024,
         }
-        # Where the compiled core runs scripts, or None; and why not, if there is a compiled core.
-        self.stage, self.slow_reason = _stage_of(lua, memory, provided)
-        parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _PARTS})
-        world = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
-        self._compile, self._run, self._run_many = world[b"compile"], world[b"run"], world[b"run_many"]
-        self._library, self._keep, self._let_go = world[b"library"], world[b"keep"], world[b"let_go"]
-        self._collect = world[b"collect"]
+        # The compiled core's handle on this Lua state. If the core is present but cannot attach, None and the reason.
+        self.stage, self.slow_reason = _attach_core(lua, memory, provided)
+        parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _LUA_MODULES})
+        sandbox = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
+        self._compile, self._run, self._run_many = sandbox[b"compile"], sandbox[b"run"], sandbox[b"run_many"]
+        self._library, self._keep, self._let_go = sandbox[b"library"], sandbox[b"keep"], sandbox[b"let_go"]
+        self._collect = sandbox[b"collect"]
         self._collect()
-        self._own_bytes = self._used()
+        self._baseline_bytes = self._used()
 
     @property
     def used_bytes(self) -> int:
-        """How much memory scripts take; where that is little, without what nobody needs any more."""
+        """Memory used by scripts. If usage is small, garbage is collected first."""
         if self._used() < _QUICKLY_COLLECTED_BYTES:
             self._lua.gccollect()
-        used: int = self._used() - self._own_bytes
+        used: int = self._used() - self._baseline_bytes
         return used
 
     def has_room(self, size: int) -> bool:
-        """Say whether a text of so many bytes can be handed over; where it could not, the process would end."""
+        """Return True if a string of this size can be passed to Lua. A failed allocation there would abort the process."""
         if self._used() + size > self._memory:
             self._collect()
         return bool(self._used() + size <= 2 * self._memory)
 
     def known(self, body: Any, *, named: bool, is_plain: bool, reads_only: bool) -> Any:
-        """Return what the compiled core takes for a script: `Known`, where it is said what the arguments mean; None without one."""
+        """Register a script with the compiled core and return its handle, or None if the core does not run scripts."""
         if self.stage is None or not self.stage.serves:
             return None
         from hypercache.core._compiled import Known
@@ -145,29 +145,29 @@ class Runtime:
         return Known(self.stage, self._keep(body), named, is_plain, reads_only)
 
     def forget(self, known: Any) -> None:
-        """Let go of what `known` has returned."""
+        """Release a script's handle in the compiled core."""
         if known is not None:
             self._let_go(known.place)
 
     def compile(self, text: bytes) -> Any:
-        """Return what `run` takes. Raises ScriptError where it is no Lua."""
+        """Compile a script for `run`. Raises ScriptError on a syntax error."""
         compiled = self._read(self._compile, text, b"@user_script")
         if type(compiled) is tuple:
-            raise ScriptError(_shown(compiled[1]))
+            raise ScriptError(_decode(compiled[1]))
         return compiled
 
     def library(self, text: bytes) -> list[Function]:
-        """Run a library; return the functions that it registers. Raises ScriptError where it cannot be compiled, or has failed."""
+        """Run a library and return the functions that it registers. Raises ScriptError if it fails to compile or run."""
         found = self._read(self._library, text)
         if type(found) is tuple:
-            raise ScriptError(_shown(found[1]))
+            raise ScriptError(_decode(found[1]))
         return [
             Function(each[b"name"], each[b"callback"], each[b"description"], tuple(each[b"flags"].values()))
             for each in found.values()
         ]
 
     def _read(self, function: Any, text: bytes, *arguments: Any) -> Any:
-        # It is there as text, as code, and as text that is made of it.
+        # Memory is needed for the source, its translations and the bytecode.
         if not self.has_room(4 * len(text)):
             raise ScriptError(_NO_MEMORY)
         try:
@@ -178,39 +178,39 @@ class Runtime:
     def run(self, script: Any, protocol: int, keys: int, arguments: Sequence[bytes], *, named: bool) -> Any:
         """Run a script.
 
-        ``protocol`` is the client's RESP version. The first ``keys`` arguments are keys. A ``named`` script finds them as KEYS and
-        ARGV; a function gets them as arguments. Returns the reply in RESP, and whether it is an error that has been counted
-        already.
+        ``protocol`` is the client's RESP version. The first ``keys`` arguments are keys. A ``named`` script reads them from KEYS
+        and ARGV; a function gets them as arguments. Returns the RESP reply, and whether it is an error that has already been
+        counted.
         """
         # Joining is faster than adding lengths.
         size = len(b"".join(arguments))
         if self._used() + size > self._memory and not self.has_room(size):
-            return _REFUSAL
+            return _NO_MEMORY_REPLY
         try:
             if len(arguments) <= _ARGUMENTS_MAX_COUNT:
                 return self._run(script, protocol, named, keys, *arguments)
             table = self._lua.table_from
             return self._run_many(script, protocol, named, table(arguments[:keys]), table(arguments[keys:]))
         except luajit21.LuaError:
-            # Lua had none left for saying so itself.
-            return _REFUSAL
+            # Lua had no memory left to report the error itself.
+            return _NO_MEMORY_REPLY
 
 
 def sha1hex(text: bytes) -> bytes:
-    """Return the digest under which a script is known."""
+    """Return a script's SHA-1 digest in hexadecimal."""
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
-def _stage_of(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, str]:
-    """Have the compiled core let into a world; return where it runs scripts then, or None and the reason."""
+def _attach_core(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, str]:
+    """Attach the compiled core to a Lua state. Return its handle, or None and the reason."""
     if not COMPILED:
         return None, ""
     from hypercache.core import _compiled
 
-    # Lua's own loader is what hands a function written in C the world's state.
+    # Only Lua's own loader passes the ``lua_State`` to a C function.
     enter = lua.globals()[b"package"][b"loadlib"](_compiled.__file__.encode(), b"luaopen_hypercache")
     if isinstance(enter, tuple):
-        return None, f"lupa {lupa.__version__} cannot load the compiled core: {_shown(enter[1])}"
+        return None, f"lupa {lupa.__version__} cannot load the compiled core: {_decode(enter[1])}"
     stage = _compiled.stage_for(luajit21.__file__, memory)
     if stage is None:
         return None, f"this build of lupa {lupa.__version__} does not export Lua's C functions; install its wheel"
@@ -223,7 +223,7 @@ def _chunk(lua: Any, part: str) -> Any:
     return lua.compile(source, name=f"=hypercache/{part}.lua")
 
 
-def _shown(text: bytes) -> str:
+def _decode(text: bytes) -> str:
     return text.decode("utf-8", "surrogateescape")
 
 

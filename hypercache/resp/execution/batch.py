@@ -1,7 +1,7 @@
-"""Commands that run directly after each other, nothing of others in between: how a transaction travels to where its keys are.
+"""Atomic command batches, which carry a transaction to the node that owns its keys.
 
-No client needs these. All keys must share a slot; they are named by themselves, so that whoever sends a batch on need not read it.
-A batch may depend on *marks*: what its keys were like when somebody looked at them.
+These commands are internal. All keys must share a slot. They are listed separately, so that a forwarding node need not parse the
+batch. A batch may be conditional on *marks*, which identify the versions of keys at an earlier read.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 
 _BATCH: Final = "hypercache.batch"
 _MARKS: Final = "hypercache.marks"
-_UNFIT: Final = "ERR '{name}' cannot be part of a transaction on this store"
+_NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
 
 
 def batch_request(marks: dict[bytes, bytes], keys: Iterable[bytes], requests: Iterable[Sequence[bytes]]) -> list[bytes]:
-    """Return a batch. ``marks`` has the keys that must be as they were, each with its mark."""
+    """Build a batch request. ``marks`` maps each key that must be unchanged to its mark."""
     others = [key for key in dict.fromkeys(keys) if key not in marks]
     request = [_BATCH.encode(), b"%d" % (len(marks) + len(others)), *marks, *others, b"%d" % len(marks), *marks.values()]
     for each in requests:
@@ -44,14 +44,14 @@ def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
     return range(2, 2 + int(request[1])) if request[1].isdigit() else ()
 
 
-def _commands_in(args: list[bytes], at: int) -> list[list[bytes]]:
+def _commands_in(args: list[bytes], i: int) -> list[list[bytes]]:
     commands = []
-    while at < len(args):
-        count = parse_int(args[at])
-        if not 0 < count < len(args) - at:
+    while i < len(args):
+        count = parse_int(args[i])
+        if not 0 < count < len(args) - i:
             raise CommandError("ERR a batch of commands is cut short")
-        commands.append(args[at + 1 : at + 1 + count])
-        at += 1 + count
+        commands.append(args[i + 1 : i + 1 + count])
+        i += 1 + count
     return commands
 
 
@@ -75,7 +75,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
     watched = dict(zip(args[2 : 2 + marked], args[3 + count : 3 + count + marked], strict=True))
     requests = _commands_in(args, 3 + count + marked)
     if store.log is not None and isinstance(session, Session):
-        # A proxy has sent it, and it is not in the log yet.
+        # The batch comes from a proxy and is not in the log yet.
         commands = [(_entry_of(session, request, scripts=True), request) for request in requests]
         session.later = partial(run_batch, session, watched, commands)
         return None
@@ -97,23 +97,23 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
 def run_batch(
     session: Session, watched: dict[bytes, bytes], commands: Sequence[tuple[Command, list[bytes]]], done: Callable[[bytes], None]
 ) -> None:
-    """Run commands atomically where their keys are. ``done`` gets the array of replies, or nil if a watched key has changed."""
+    """Run commands atomically on their keys' node. ``done`` gets the array of replies, or nil if a watched key has changed."""
     store, log = session.store, session.store.log
-    keys = [request[at] for entry, request in commands for at in key_places(entry, request)]
+    keys = [request[i] for entry, request in commands for i in key_places(entry, request)]
     requests = [as_user(session, *each) for each in commands]
     has_scripts = any(entry.runs_script for entry, _ in commands)
     if log is None or not (watched or has_scripts):
         submit(session, batch_request(watched, keys, requests), done)
         return
 
-    def work(own: Session) -> bytes:
-        assert own.draft is not None, "it is for a store that a log changes"
-        return array(transaction_replies(own, commands, own.draft.call))
+    def work(internal: Session) -> bytes:
+        assert internal.draft is not None, "it is for a store that a log changes"
+        return array(transaction_replies(internal, commands, internal.draft.call))
 
-    def propose(fault: str | None) -> None:
+    def propose(failure: str | None) -> None:
         # This node has applied every acknowledged write. Members detect later writes by content, which is the same on all.
-        if fault is not None:
-            done(error(fault))
+        if failure is not None:
+            done(error(failure))
         elif have_changed(store, watched):
             done(null_array(session.resp))
         else:
@@ -136,12 +136,12 @@ def have_changed(store: StoreLike, watched: Mapping[bytes, bytes]) -> bool:
 def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Command:
     entry = session.server.table.resolve(request)
     if entry is None or not (scripts if entry.runs_script else is_fit(session, entry)) or not entry.accepts(len(request)):
-        raise CommandError(_UNFIT.format(name=request[0].decode(errors="replace")))
+        raise CommandError(_NOT_ALLOWED.format(name=request[0].decode(errors="replace")))
     return entry
 
 
 def is_fit(session: Session, entry: Command) -> bool:
-    """Say whether a command can be part of a batch: it is on data, and of one slot, or the store's log has it run everywhere."""
+    """Return True if a command can be in a batch: a single-slot data command, or a whole-store command in a Raft log."""
     log = session.store.log
     if entry.touches_session or entry.answers_later:
         return False
@@ -154,5 +154,5 @@ def marks(session: Session, args: list[bytes]) -> bytes:
 
 
 def marks_request(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the command that asks for keys' marks."""
+    """Build the request that reads the marks of keys."""
     return [_MARKS.encode(), *keys]

@@ -1,9 +1,9 @@
-"""Clients that wait for a key: the blocking commands.
+"""Blocking commands: clients that wait for data in a key.
 
-Such a command answers nil where there is nothing yet. Its client's door tries it again when one of its keys has a value of its
-kind. Those who wait for a key are tried in the order in which they came; the first that gets nothing ends that. So nothing is taken
-for a client that is gone, whichever node has the key. Where another node serves a key, the door asks that one to say when there is
-something, once for all clients that wait for it (`hypercache.resp.execution.remote_blocking`).
+Such a command returns nil if there is no data yet. The node that the client is connected to retries it when one of its keys has a
+value of the awaited type. Waiters are tried in FIFO order, until one gets nothing. Data is therefore never popped for a
+disconnected client, whichever node owns the key. For a remote key, this node requests one notification from the owner for all of
+its waiters (`hypercache.resp.execution.remote_blocking`).
 
 Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
 are deferred (`Waiting.run_after_waiters`), so that a push followed by a pop does not overtake the client.
@@ -33,42 +33,42 @@ if TYPE_CHECKING:
 
     Place = tuple[StoreLike, bytes]
 
-_NOTHING: Final = frozenset((NIL2, NIL3, null_array(2)))
-_LEAST_SECONDS: Final = 0.05
-"""Nobody waits for less, as in Redis, whose clock for this is coarse: programs look whether a client waits."""
+_NIL_REPLIES: Final = frozenset((NIL2, NIL3, null_array(2)))
+_MIN_TIMEOUT_SECONDS: Final = 0.05
+"""Minimum timeout. Redis' timer is similarly coarse, and programs rely on seeing the client blocked."""
 
 _GRACE_SECONDS: Final = 0.05
-"""So long has another node's client the first try at the stream that its node was told of."""
+"""Head start for another node's clients after that node is notified about a stream."""
 
 
 class Waiter:
-    """Somebody who waits."""
+    """Base class of the entries in a key's wait queue."""
 
     __slots__ = ("_done", "gone", "kind", "places", "timer", "trying", "waiting")
 
-    def __init__(self, waiting: Waiting, places: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
+    def __init__(self, waiting: Waiting, store_keys: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
         self.waiting = waiting
-        self.places = places
+        self.places = store_keys
         self.kind = kind
-        self.gone = gone  # the reply where a key is deleted, or gets a value of another type; empty where it waits on
-        self.timer: Any = None  # ends it; None for ever
+        self.gone = gone  # the reply if a key is deleted or changes type; empty to keep waiting
+        self.timer: Any = None  # the timeout call; None to wait forever
         self.trying = False  # whether it is being served
         self._done: Callable[[bytes], None] | None = done
 
     @property
     def over(self) -> bool:
-        """Whether it has its reply, or needs none any more."""
+        """Whether the wait has ended or was cancelled."""
         return self._done is None
 
     def end(self, reply: bytes) -> None:
-        """Answer, and wait no more."""
+        """Stop waiting and deliver a reply."""
         done = self._done
         self.cancel()
         if done is not None:
             done(reply)
 
     def cancel(self) -> None:
-        """Wait no more."""
+        """Stop waiting without a reply."""
         self._done = None
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
@@ -76,9 +76,9 @@ class Waiter:
 
 
 class BlockedClient(Waiter):
-    """A client that waits."""
+    """A blocked local client."""
 
-    __slots__ = ("_last", "entry", "missed", "otherwise", "request", "session", "shared")
+    __slots__ = ("_pending_reply", "entry", "missed", "otherwise", "request", "session", "shared")
 
     def __init__(
         self,
@@ -91,34 +91,34 @@ class BlockedClient(Waiter):
     ) -> None:
         blocks = entry.blocks
         assert blocks is not None, "nobody else waits"
-        places = [(session.store, key) for key in dict.fromkeys(request[at] for at in key_places(entry, request))]
-        super().__init__(waiting, places, blocks.kind, error(blocks.gone) if blocks.gone else b"", done)
+        store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_places(entry, request))]
+        super().__init__(waiting, store_keys, blocks.kind, error(blocks.gone) if blocks.gone else b"", done)
         self.session = session
         self.entry = entry
         self.request = request
-        self.otherwise = otherwise  # the reply when its time is over
-        self.missed: dict[Place, str] = {}  # the keys that something has come to meanwhile, as `Waiting.changed` was told
-        self.shared = blocks.shared  # whether what it gets is there for others, too
-        # The reply if what is being tried brings nothing, where that is decided.
-        self._last = b""
+        self.otherwise = otherwise  # the reply on timeout
+        self.missed: dict[Place, str] = {}  # keys that became ready during the current attempt, with their types
+        self.shared = blocks.shared  # whether its command leaves the data for other waiters
+        # The reply to send if the current attempt finds nothing, once the wait is due to end.
+        self._pending_reply = b""
 
     def end(self, reply: bytes) -> None:
-        """Answer, and wait no more. While its command is being tried that comes later: what it takes would be lost."""
+        """Stop waiting and deliver a reply. During an attempt this is postponed, because popped data would be lost."""
         if self.trying:
-            self._last = reply
+            self._pending_reply = reply
         else:
             super().end(reply)
 
     def tried(self, reply: bytes) -> None:
-        """Take the reply to its command."""
+        """Handle the reply to an attempt."""
         self.trying = False
-        if reply not in _NOTHING:
+        if reply not in _NIL_REPLIES:
             self.end(reply)
-        elif self._last:
-            self.end(self._last)
+        elif self._pending_reply:
+            self.end(self._pending_reply)
 
     def cancel(self) -> None:
-        """Wait no more: it has its reply, or the client is gone."""
+        """Stop waiting, because the client has its reply or has disconnected."""
         if self.session.blocked is self:
             self.session.blocked = None
             self.waiting.blocked -= 1
@@ -126,54 +126,54 @@ class BlockedClient(Waiter):
 
 
 class RemoteWaiter(Waiter):
-    """The blocked clients of another node. It is `trying` from the notification until that node asks again or releases the key."""
+    """The blocked clients of another node. It is `trying` from the notification until that node renews or releases the key."""
 
     __slots__ = ("asker",)
 
-    def __init__(self, waiting: Waiting, asker: object, place: Place, kind: str, done: Callable[[bytes], None]) -> None:
-        super().__init__(waiting, [place], kind, ONE if kind == LASTING else b"", done)
+    def __init__(self, waiting: Waiting, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
+        super().__init__(waiting, [store_key], kind, ONE if kind == LASTING else b"", done)
         self.asker = asker  # the link to that node
 
 
 class Waiting:
-    """All who wait at this node."""
+    """The wait queues of a node."""
 
     def __init__(self, server: ServerContext, clock: Any) -> None:
         self.blocked = 0
         self._server = server
         self._clock = clock
-        # Who waits for each key, the first first.
+        # FIFO queue of waiters per key.
         self._queues: dict[Place, dict[Waiter, None]] = {}
-        # How many wait for each key who must hear that it is gone.
-        self._minding: dict[Place, int] = {}
-        # The keys that may have something, until somebody is tried; of those at other nodes, what these said that it is.
+        # Per key, the number of waiters that must be notified of its deletion.
+        self._deletion_waiters: dict[Place, int] = {}
+        # Keys that may have data and are not yet served. For a remote key, the value is the reported type.
         self._ready: OrderedDict[Place, str] = OrderedDict()
         self._lookouts = Lookouts(server, clock, self.changed)
-        # Other nodes that are to be told, by link, store's name, key and type.
+        # Remote waiters by link, store name, key and type.
         self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
-        # The commands that are deferred until a key's waiters have been served, the first first, each with its timer.
+        # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer.
         self._deferred: dict[Place, dict[Callable[[], None], Any]] = {}
         self._serving = False
         self._turn: Any = None
         self._sweep: Any = None
-        # The keys that are still to be looked at again.
-        self._unseen: Iterator[Place] = iter(())
+        # The keys that the current sweep has not checked yet.
+        self._unswept: Iterator[Place] = iter(())
 
     @property
     def timed(self) -> int:
-        """How many clients do not wait for ever."""
+        """Number of blocked clients with a timeout."""
         clients = {waiter for queue in self._queues.values() for waiter in queue if isinstance(waiter, BlockedClient)}
         return sum(client.timer is not None for client in clients)
 
-    # Who waits
+    # Waiters
 
     def run(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
-        """Run a command that may wait. ``done`` is called with the reply, perhaps before this returns."""
+        """Run a command that may block. ``done`` is called with the reply, possibly before this returns."""
         blocks = entry.blocks
         assert blocks is not None, "only such commands come here"
         question = blocks.settle(request) if blocks.settle is not None and blocks.seconds(request) is not None else None
         if question is not None:
-            asked, settle = question
+            query, settle = question
 
             def settled(reply: bytes) -> None:
                 if reply.startswith(b"-"):
@@ -181,7 +181,7 @@ class Waiting:
                 else:
                     self._run(session, entry, settle(reply), done)
 
-            submit(session, asked, settled)
+            submit(session, query, settled)
         else:
             self._run(session, entry, request, done)
 
@@ -189,27 +189,27 @@ class Waiting:
         blocks = entry.blocks
         assert blocks is not None, "only such commands come here"
 
-        def answered(reply: bytes) -> None:
-            seconds = blocks.seconds(request) if reply in _NOTHING and not session.closing else None
+        def on_reply(reply: bytes) -> None:
+            seconds = blocks.seconds(request) if reply in _NIL_REPLIES and not session.closing else None
             if seconds is None:
                 done(reply)
                 return
             session.blocked = client = BlockedClient(self, session, entry, request, reply, done)
             if seconds:
-                client.timer = self._clock.callLater(max(seconds, _LEAST_SECONDS), client.end, reply)
+                client.timer = self._clock.callLater(max(seconds, _MIN_TIMEOUT_SECONDS), client.end, reply)
             self.blocked += 1
             self._add(client)
-            for place in client.places:
-                # It may have come between the first try and now.
-                if self._is_here(place) and kind_of(*place) == client.kind:
-                    self.changed(*place)
+            for store_key in client.places:
+                # Data may have arrived since the first attempt.
+                if self._is_local(store_key) and kind_of(*store_key) == client.kind:
+                    self.changed(*store_key)
 
-        submit(session, request, answered)
+        submit(session, request, on_reply)
 
     def watch(self, asker: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False) -> None:
-        """Tell another node once of a key's new value of a type, for its waiting clients; of a stream also if the key goes.
+        """Notify another node once when a key has a value of a type or, for a stream, when the key is deleted.
 
-        ``notified``: the value is there, and the caller tells the node.
+        ``notified`` means that the value already exists and the caller notifies the node.
         """
         name = asker, store.name, key, kind
         self.release(asker, store, key)
@@ -230,51 +230,53 @@ class Waiting:
         watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else LOOKOUT_SECONDS)
 
     def release(self, asker: Any, store: StoreLike, key: bytes) -> None:
-        """End the turn of another node's clients at a key."""
+        """End the priority of another node's clients on a key."""
         for watcher in self._being_served((store, key)):
             if isinstance(watcher, RemoteWaiter) and watcher.asker is asker:
                 watcher.end(ZERO)
 
     def _add(self, waiter: Waiter) -> None:
-        for place in waiter.places:
-            self._queues.setdefault(place, {})[waiter] = None
+        for store_key in waiter.places:
+            self._queues.setdefault(store_key, {})[waiter] = None
             if waiter.gone:
-                self._minding[place] = self._minding.get(place, 0) + 1
-            place[0].awaited = self
-            if isinstance(waiter, BlockedClient) and self._concerns_others(place, waiter.kind):
-                self._lookouts.ask(*place, waiter.kind)
+                self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
+            store_key[0].awaited = self
+            if isinstance(waiter, BlockedClient) and self._concerns_others(store_key, waiter.kind):
+                self._lookouts.ask(*store_key, waiter.kind)
         if self._sweep is None:
-            self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._look_again)
+            self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
 
     def forget(self, waiter: Waiter) -> None:
-        """Take somebody out."""
-        for place in waiter.places:
-            queue = self._queues.get(place)
+        """Remove a waiter from its queues."""
+        for store_key in waiter.places:
+            queue = self._queues.get(store_key)
             if queue is None or waiter not in queue:
                 continue
             del queue[waiter]
-            self._resume_soon(place)
+            self._resume_soon(store_key)
             if not queue:
-                del self._queues[place]
-                self._lookouts.forget(*place, waiter.kind)
+                del self._queues[store_key]
+                self._lookouts.forget(*store_key, waiter.kind)
             if waiter.gone:
-                self._minding[place] -= 1
-                if not self._minding[place]:
-                    del self._minding[place]
+                self._deletion_waiters[store_key] -= 1
+                if not self._deletion_waiters[store_key]:
+                    del self._deletion_waiters[store_key]
 
     # Commands that compete with waiters
 
     def competes(self, session: Session, entry: Command, request: list[bytes]) -> bool:
-        """Return True if a command may remove data from a key that somebody waits for."""
+        """Return True if a command may remove data from a key that has waiters."""
         if not (entry.deletes and self._queues) or entry.answers_later:
             return False
-        return any((session.store, request[at]) in self._queues for at in key_places(entry, request))
+        return any((session.store, request[i]) in self._queues for i in key_places(entry, request))
 
     def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
         blocks = entry.blocks is not None
-        places = [(session.store, request[at]) for at in key_places(entry, request)]
-        claimed = next((place for place in places if self._is_claimed(place, session.asker if blocks else None)), None)
+        store_keys = [(session.store, request[i]) for i in key_places(entry, request)]
+        claimed = next(
+            (store_key for store_key in store_keys if self._is_claimed(store_key, session.asker if blocks else None)), None
+        )
 
         def start() -> None:
             if blocks and not session.forwarded:
@@ -283,7 +285,7 @@ class Waiting:
                 submit(session, request, done)
 
         def resume() -> None:
-            # A blocking command takes nothing for a client that has gone.
+            # A blocking command must not pop data for a disconnected client.
             if not (blocks and session.closing):
                 start()
 
@@ -293,44 +295,44 @@ class Waiting:
             timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
             self._deferred.setdefault(claimed, {})[resume] = timer
 
-    def _is_claimed(self, place: Place, asker: object = None) -> bool:
+    def _is_claimed(self, store_key: Place, asker: object = None) -> bool:
         """Return True if waiters are about to get a key's data, unless they are those of the node ``asker``."""
-        if not self._is_here(place):
-            return place in self._ready or any(waiter.trying for waiter in islice(self._queues.get(place, ()), 1))
-        if kind_of(*place) == NOTHING:
+        if not self._is_local(store_key):
+            return store_key in self._ready or any(waiter.trying for waiter in islice(self._queues.get(store_key, ()), 1))
+        if kind_of(*store_key) == NOTHING:
             return False
-        served = self._being_served(place)
+        served = self._being_served(store_key)
         if any(isinstance(waiter, RemoteWaiter) and waiter.asker is asker for waiter in served):
             return False
-        return bool(served) or place in self._ready
+        return bool(served) or store_key in self._ready
 
-    def _being_served(self, place: Place) -> list[Waiter]:
-        return [waiter for waiter in self._queues.get(place, ()) if waiter.trying]
+    def _being_served(self, store_key: Place) -> list[Waiter]:
+        return [waiter for waiter in self._queues.get(store_key, ()) if waiter.trying]
 
-    def _resume_soon(self, place: Place) -> None:
-        if place in self._deferred:
-            self._clock.callLater(0, self._resume_all, place)
+    def _resume_soon(self, store_key: Place) -> None:
+        if store_key in self._deferred:
+            self._clock.callLater(0, self._resume_all, store_key)
 
-    def _resume_all(self, place: Place) -> None:
-        while place in self._deferred and not self._is_claimed(place):
-            self._resume(place, next(iter(self._deferred[place])))
+    def _resume_all(self, store_key: Place) -> None:
+        while store_key in self._deferred and not self._is_claimed(store_key):
+            self._resume(store_key, next(iter(self._deferred[store_key])))
 
-    def _resume(self, place: Place, resume: Callable[[], None]) -> None:
-        timer = self._deferred[place].pop(resume)
-        if not self._deferred[place]:
-            del self._deferred[place]
+    def _resume(self, store_key: Place, resume: Callable[[], None]) -> None:
+        timer = self._deferred[store_key].pop(resume)
+        if not self._deferred[store_key]:
+            del self._deferred[store_key]
         if timer.active():
             timer.cancel()
         resume()
 
-    # What comes
+    # Key changes
 
     def awaits(self, store: StoreLike, key: bytes) -> bool:
-        """Say whether somebody waits for a key."""
+        """Return True if a key has waiters."""
         return (store, key) in self._queues
 
     def changed(self, store: StoreLike, key: bytes, kind: str = "") -> None:
-        """Hear that a key has a new value, or none; ``kind`` is its type, where another node has it."""
+        """Mark a key as ready after a write or deletion. ``kind`` is its type if the key is remote."""
         if (store, key) not in self._queues:
             return
         self._ready[store, key] = kind
@@ -338,24 +340,24 @@ class Waiting:
             self._turn = self._clock.callLater(0, self.serve)
 
     def look_at(self, *stores: StoreLike) -> None:
-        """See to all keys of stores whose content is another one."""
+        """Recheck all awaited keys of stores whose content was replaced."""
         for store, key in list(self._queues):
             if store in stores:
                 self.changed(store, key)
 
     def moved(self) -> None:
-        """See to all keys: other nodes may have them now."""
+        """Recheck all awaited keys after slot ownership has changed."""
         if self._sweep is not None:
             self._sweep.cancel()
-            self._sweep = self._clock.callLater(0, self._look_again)
+            self._sweep = self._clock.callLater(0, self._start_sweep)
 
     @property
     def pending(self) -> bool:
-        """Whether somebody may have something to get."""
+        """Whether ready keys are waiting to be served."""
         return bool(self._ready) and not self._serving
 
     def serve(self) -> None:
-        """Try those who wait for keys that have something."""
+        """Retry the waiters of all ready keys."""
         if self._turn is not None:
             if self._turn.active():
                 self._turn.cancel()
@@ -368,129 +370,129 @@ class Waiting:
         self._serving = True
         try:
             while self._ready:
-                place, kind = self._ready.popitem(last=False)
-                self._try_next(place, kind)
-                self._resume_soon(place)
+                store_key, kind = self._ready.popitem(last=False)
+                self._try_next(store_key, kind)
+                self._resume_soon(store_key)
         finally:
             self._serving = False
 
-    def _try_next(self, place: Place, kind: str) -> None:
-        """Try the first who waits for a key, if it waits for what is there; the others have their turn when it got something."""
-        here = self._is_here(place)
-        kind = kind_of(*place) if here else kind
+    def _try_next(self, store_key: Place, kind: str) -> None:
+        """Retry the first waiter that awaits the key's type. The next one is tried after it succeeds."""
+        local = self._is_local(store_key)
+        kind = kind_of(*store_key) if local else kind
         if not kind:
-            # It has become another node's since.
-            self._ask(place)
+            # The key has moved to another node.
+            self._subscribe(store_key)
             return
-        if kind == NOTHING and place not in self._minding:
-            # Whoever got the last of it has left nothing, and thousands may wait for more.
-            self._ask(place)
+        if kind == NOTHING and store_key not in self._deletion_waiters:
+            # The key was drained. Skip the queue, which may have thousands of waiters.
+            self._subscribe(store_key)
             return
         # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
-        runs_now = here and place[0].guard is not None and place[0].source is None
-        for waiter in self._in_turn(place):
+        runs_now = local and store_key[0].guard is not None and store_key[0].source is None
+        for waiter in self._in_turn(store_key):
             if kind != waiter.kind:
                 if waiter.gone:
                     waiter.end(waiter.gone)
             elif isinstance(waiter, RemoteWaiter):
-                if here:
-                    self._notify(waiter, place)
-                    # Raft members do not take turns: each would wait for the other.
-                    if place[0].log is None:
+                if local:
+                    self._notify(waiter, store_key)
+                    # Notify all Raft members at once. If they took turns, each would wait for the other.
+                    if store_key[0].log is None:
                         return
             elif isinstance(waiter, BlockedClient):
                 if waiter.trying:
-                    # What it leaves is for the next; it may be looking at another key, or have looked too early.
-                    waiter.missed[place] = kind
+                    # Recheck afterwards: the attempt may be for another key, or may have started too early.
+                    waiter.missed[store_key] = kind
                 elif waiter.over or waiter.session.is_disconnected():
-                    # Its connection is about to be closed, and what it took would be lost.
+                    # The connection is about to close, so popped data would be lost.
                     waiter.cancel()
                     continue
                 else:
                     waiter.trying = True
-                    submit(waiter.session, waiter.request, partial(self._tried, place, waiter))
-                if not (waiter.shared or (runs_now and waiter.trying and kind_of(*place) == kind)):
+                    submit(waiter.session, waiter.request, partial(self._tried, store_key, waiter))
+                if not (waiter.shared or (runs_now and waiter.trying and kind_of(*store_key) == kind)):
                     return
-        self._ask(place)
+        self._subscribe(store_key)
 
-    def _notify(self, waiter: RemoteWaiter, place: Place) -> None:
-        """Give another node's clients their turn. The next waiter's comes when that node has answered, or the time is over."""
+    def _notify(self, waiter: RemoteWaiter, store_key: Place) -> None:
+        """Notify another node's clients. The next waiter is served when that node responds or times out."""
         if waiter.kind == LASTING:
             # Readers leave a stream's entries for others.
             waiter.end(ONE)
-            self._clock.callLater(_GRACE_SECONDS, self.changed, *place)
+            self._clock.callLater(_GRACE_SECONDS, self.changed, *store_key)
         elif not waiter.trying:
             waiter.trying = True
             waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
-            self._server.channels.tell_node(waiter.asker, place[0].name, place[1], waiter.kind, waiter.kind)
+            self._server.channels.tell_node(waiter.asker, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
 
-    def _in_turn(self, place: Place) -> Iterator[Waiter]:
-        """Yield who waits for a key, the first first: mostly it is the one, and nobody else need be looked up."""
-        first = next(iter(self._queues.get(place, ())), None)
+    def _in_turn(self, store_key: Place) -> Iterator[Waiter]:
+        """Yield a key's waiters in FIFO order. The queue is copied only if more than the first is needed."""
+        first = next(iter(self._queues.get(store_key, ())), None)
         if first is not None:
             yield first
-            yield from [waiter for waiter in self._queues.get(place, ()) if waiter is not first]
+            yield from [waiter for waiter in self._queues.get(store_key, ()) if waiter is not first]
 
-    def _tried(self, place: Place, client: BlockedClient, reply: bytes) -> None:
+    def _tried(self, store_key: Place, client: BlockedClient, reply: bytes) -> None:
         client.tried(reply)
         missed, client.missed = client.missed, {}
-        if reply not in _NOTHING and not client.shared:
-            missed[place] = client.kind
+        if reply not in _NIL_REPLIES and not client.shared:
+            missed[store_key] = client.kind
         else:
-            self._ask(place)
+            self._subscribe(store_key)
         for each, kind in missed.items():
             self.changed(*each, kind)
         for each in client.places:
             self._resume_soon(each)
 
-    # Where the keys are
+    # Key location
 
-    def _is_here(self, place: Place) -> bool:
-        """Say whether this node sees what happens to a key."""
-        store, key = place
+    def _is_local(self, store_key: Place) -> bool:
+        """Return True if this node observes the key's changes directly."""
+        store, key = store_key
         router = self._server.router
         if store.log is not None or router is None:
             return True
         owned = router.owned(store)
         return not router.relays and (owned is None or bool(owned[slot_of(key)]))
 
-    def _concerns_others(self, place: Place, kind: str) -> bool:
+    def _concerns_others(self, store_key: Place, kind: str) -> bool:
         """Return True if other nodes must know of a client that waits here: the key's primary, or all members for a raft store."""
-        if place[0].log is None:
-            return not self._is_here(place)
+        if store_key[0].log is None:
+            return not self._is_local(store_key)
         return kind != LASTING and self._server.router is not None
 
-    def _kinds(self, place: Place) -> set[str]:
-        return {waiter.kind for waiter in self._queues.get(place, ())}
+    def _kinds(self, store_key: Place) -> set[str]:
+        return {waiter.kind for waiter in self._queues.get(store_key, ())}
 
-    def _ask(self, place: Place, *, again: bool = False) -> None:
-        """Have the primary of a key say when there is something. Other nodes ask for their clients themselves."""
-        if place[0].log is None and self._is_here(place):
+    def _subscribe(self, store_key: Place, *, again: bool = False) -> None:
+        """Request a notification from a key's primary for local clients. Other nodes request their own."""
+        if store_key[0].log is None and self._is_local(store_key):
             return
-        for kind in {waiter.kind for waiter in self._queues.get(place, ()) if isinstance(waiter, BlockedClient)}:
-            if self._concerns_others(place, kind):
-                self._lookouts.ask(*place, kind, again=again)
+        for kind in {waiter.kind for waiter in self._queues.get(store_key, ()) if isinstance(waiter, BlockedClient)}:
+            if self._concerns_others(store_key, kind):
+                self._lookouts.ask(*store_key, kind, again=again)
 
-    def _look_again(self) -> None:
-        """See to keys that have moved or gone unheard, and ask other nodes again, before they forget it."""
-        self._unseen = iter(list(self._queues))
-        self._look_at_some()
+    def _start_sweep(self) -> None:
+        """Start a sweep for keys that moved or were deleted unnoticed, and renew remote requests before they expire."""
+        self._unswept = iter(list(self._queues))
+        self._sweep_slice()
 
-    def _look_at_some(self) -> None:
-        some = list(islice(self._unseen, BLOCKED_SLICE_COUNT))
-        for place in some:
-            self._ask(place, again=True)
-            if not self._is_here(place):
+    def _sweep_slice(self) -> None:
+        batch = list(islice(self._unswept, BLOCKED_SLICE_COUNT))
+        for store_key in batch:
+            self._subscribe(store_key, again=True)
+            if not self._is_local(store_key):
                 continue
-            if place[0].log is None and [kind for kind in self._kinds(place) if self._lookouts.forget(*place, kind)]:
-                # It was another node's.
-                self.changed(*place)
-            elif place in self._minding and kind_of(*place) not in self._kinds(place):
-                # Compiled commands, which put strings in its place and delete it, tell nobody.
-                self.changed(*place)
+            if store_key[0].log is None and [kind for kind in self._kinds(store_key) if self._lookouts.forget(*store_key, kind)]:
+                # The key has moved to this node.
+                self.changed(*store_key)
+            elif store_key in self._deletion_waiters and kind_of(*store_key) not in self._kinds(store_key):
+                # Compiled commands overwrite and delete keys without notifying waiters.
+                self.changed(*store_key)
         self._sweep = None
-        if len(some) == BLOCKED_SLICE_COUNT:
-            # Others are served between these and the next.
-            self._sweep = self._clock.callLater(BLOCKED_PAUSE_SECONDS, self._look_at_some)
+        if len(batch) == BLOCKED_SLICE_COUNT:
+            # Serve other clients before the next slice.
+            self._sweep = self._clock.callLater(BLOCKED_PAUSE_SECONDS, self._sweep_slice)
         elif self._queues:
-            self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._look_again)
+            self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)

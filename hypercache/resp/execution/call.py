@@ -1,4 +1,4 @@
-"""A command that may run is run: what it raises is its reply."""
+"""Calls a command's function and converts exceptions to error replies."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ INTERNAL_ERROR_LINE: Final = "ERR internal error, see the node's log"
 INTERNAL_ERROR: Final = error(INTERNAL_ERROR_LINE)
 _ERROR: Final = ord("-")
 _NOT_SLOW: Final = frozenset(("exec", "auth"))
-"""Of a transaction the commands count; a password is nobody's business."""
+"""Never in the slow log: a transaction's commands are logged individually, and AUTH contains a password."""
 
 
 class ComesLaterError(Exception):
-    """A command on data has no reply yet: whoever runs several goes on with the others when it has."""
+    """Raised if a data command defers its reply. The caller continues its pipeline once the reply arrives."""
 
     def __init__(self, start: Callable[[Callable[[bytes], None]], None]) -> None:
         super().__init__("the reply comes later")
-        self.start = start  # to be called once, with what takes the reply
+        self.start = start  # call once, with the callback for the reply
 
 
 def explain(session: Session, entry: Command, failure: Exception) -> bytes:
-    """Return the reply to a command that has raised something."""
+    """Return the error reply for an exception raised by a command."""
     server = session.server
     if isinstance(failure, CommandError):
         server.last_error = error(failure.line)
@@ -42,14 +42,14 @@ def explain(session: Session, entry: Command, failure: Exception) -> bytes:
 
 
 def call(session: Session, entry: Command, request: list[bytes], *, followed: bool = False) -> bytes | None:
-    """Run a command; return its reply, or None if it comes by `Session.later`. ``followed``: its reads are tracked already."""
+    """Run a command and return its reply, or None if it is deferred. ``followed`` means that its reads are already tracked."""
     if session.tracking is not None and not followed:
         return session.tracking.follow(session, entry, request, partial(call, followed=True))
     observed = session.server.observed
     began = observed.timer()
     try:
         reply = entry.function(session, request)
-    except Exception as failure:  # noqa: BLE001 - one command's bug must not take the connection or the node along
+    except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
         reply = explain(session, entry, failure)
     took = observed.took_ns = observed.timer() - began
     if reply is None and note_suspended(session, entry, request):
@@ -72,13 +72,13 @@ def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bo
 
 
 def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
-    """Run a command and count it."""
+    """Run a command and update its statistics."""
     session.last_command = entry.name
     entry.calls += 1
     refusal = session.server.write_refusal if "write" in entry.flags else ""
     reply = error(refusal) if refusal else call(session, entry, request)
     if not entry.calls:
-        # It was CONFIG RESETSTAT.
+        # The command was CONFIG RESETSTAT.
         entry.calls = 1
     if reply is not None:
         entry.durations.record(session.server.observed.took_ns + session.waited_ns)

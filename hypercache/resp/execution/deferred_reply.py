@@ -1,4 +1,4 @@
-"""Commands whose replies come later."""
+"""Groups of commands whose replies are deferred."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from hypercache.resp.table import Command
 
 
 class Run(msgspec.Struct):
-    """Commands of one connection, one directly after the other, that are answered together."""
+    """Consecutive commands of one connection whose replies arrive together."""
 
     entries: list[Command]
-    log: StoreLog | None  # what they went through; None for a single one that sees to its reply itself
-    writes: bool  # False for reads, which may be run once they are answered
-    trace: object | None  # what a single one belongs to; None for nothing
-    since_ms: int  # when they were handed over, Unix milliseconds
-    since_ns: int  # the same by `hypercache.resp.stats.slowlog_monitor.Observed.timer`
+    log: StoreLog | None  # the Raft log that they were submitted to, if any
+    writes: bool  # False for reads, which run once the read barrier has passed
+    trace: object | None  # the trace of a single command, if any
+    since_ms: int  # submission time in Unix milliseconds
+    since_ns: int  # submission time by the timer of `hypercache.resp.stats.slowlog_monitor`
     answered: bool = False
-    # A reply for each, or all of them joined where no error is among them, or the error line for all; None where reads may be run.
+    # One reply per command, or all replies joined if none is an error, or one error text for all. None if reads may now run.
     outcome: Sequence[bytes] | bytes | str | None = None
 
 
 def together(requests: Sequence[list[bytes]], read: int) -> int:
-    """Return how many of the first commands may run together: one, and further ones that fit in a message to a node.
+    """Return how many leading commands fit in one message to a node; at least 1.
 
-    The rest waits for the next run, which begins when this one is answered. So whatever becomes of a message, no command overtakes
-    an earlier one of its connection. All but the first command have ``read`` bytes together at most.
+    The rest wait until this batch has its replies, so no command overtakes an earlier one of its connection, whatever happens to
+    the message. ``read`` is an upper limit on the total size of all commands except the first.
     """
     size = sum(map(len, requests[0]))
     if size + read <= FORWARD_BATCH_BYTES:

@@ -1,4 +1,4 @@
-"""Everything of one read in, everything to write out."""
+"""The Python request engine: turns the bytes of one socket read into reply bytes."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ _SETS: Final = (b"SET", b"set")
 class Engine(Executor):
     """Runs the commands of one connection.
 
-    One call takes one read: at most as many commands as fit in it, so that no connection holds the loop for longer than that.
+    Each call processes at most one socket read, so that no connection occupies the event loop for longer.
     """
 
     __slots__ = (
         "_awaited",
-        "_fault",
         "_get",
-        "_is_long",
+        "_has_large_reply",
         "_on_ready",
         "_parser",
+        "_protocol_error",
         "_read_bytes",
         "_relays",
         "_replies_max",
@@ -55,33 +55,33 @@ class Engine(Executor):
         self._parser = parser
         self._get = table.commands["get"]
         self._set = table.commands["set"]
-        self._on_ready = on_ready  # called when the replies came that commands were waiting for; `feed` with nothing returns them
-        # While CLIENT PAUSE holds a command back, or one's reply comes later, or the replies so far are large enough for one
-        # write, the rest waits here; the fault that ended the parsing is answered behind it.
+        self._on_ready = on_ready  # called when deferred replies arrive; `feed` with no data returns them
+        # Requests that wait because of CLIENT PAUSE, a deferred reply, or enough output for one write. A protocol error that ended
+        # the parsing is reported after them.
         self.stalled_requests: list[list[bytes]] = []
         self._unread: list[bytes] = []
-        self._fault: str | None = None
-        # How long the last read was: but for the first command, which may have begun before it, they all are in it.
+        self._protocol_error: str | None = None
+        # Size of the last read. It contains all current commands except the first, which may have started earlier.
         self._read_bytes = 0
-        # The run at the head of what waits whose replies are to come.
+        # The batch at the head of the stalled requests whose replies are pending.
         self._awaited: Run | None = None
         self._replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
         router = session.server.router
         self._relays = router is not None and router.relays
-        # Whether `feed` and `run` may return long replies as a list of their pieces, which nobody has to copy then.
+        # Whether `feed` and `run` may return large replies as a list of chunks, which avoids a copy.
         self.in_pieces = False
-        # Whether there is a long one among the replies.
-        self._is_long = False
+        # Whether the current replies include a large one.
+        self._has_large_reply = False
         parser.authenticated = session.authenticated
 
     @property
     def stalled(self) -> bool:
-        """Whether commands wait: for a pause to end, for replies, or for large ones to go out; `feed` with nothing tries again."""
+        """Whether commands wait for a pause, for deferred replies or for output to drain. `feed` with no data retries."""
         return bool(self.stalled_requests)
 
     @property
     def waiting(self) -> bool:
-        """Whether the commands that wait do so for replies that come later: ``on_ready`` is called then."""
+        """Whether the stalled commands wait for deferred replies. ``on_ready`` is called when those arrive."""
         return self._awaited is not None and not self._awaited.answered
 
     @property
@@ -92,24 +92,24 @@ class Engine(Executor):
 
     @property
     def behind(self) -> bool:
-        """Whether something was read while commands waited."""
+        """Whether more data was received while commands were stalled."""
         return bool(self._unread)
 
     @property
     def buffered_bytes(self) -> int:
-        """How many bytes of an unfinished request are held."""
+        """Size of the buffered incomplete request."""
         return self._parser.buffered_bytes
 
     @property
     def is_sampled(self) -> bool:
-        """Whether some of its commands are traced by chance."""
+        """Whether its commands are sampled for tracing."""
         return self._sampler is not None
 
     def note(self) -> None:
-        """Tell the session what was run: it knows."""
+        """Do nothing. Only the compiled engine has to copy its statistics to the session."""
 
     def close(self) -> None:
-        """Let go of all that is held for the connection: it is gone."""
+        """Release all state of the closed connection."""
         if self._session.blocked is not None:
             self._session.blocked.cancel()
         if self._session.channels:
@@ -122,16 +122,16 @@ class Engine(Executor):
         self._parser.clear()
 
     def finish(self) -> None:
-        """Run nothing more but what waits for its replies already."""
+        """Discard all commands except those whose replies are already pending."""
         if self._awaited is not None:
             del self.stalled_requests[len(self._awaited.entries) :]
             self._unread = []
 
     def feed(self, data: bytes, now_ms: int) -> bytes | list[bytes]:
-        """Run what was read. Returns all replies, joined unless `in_pieces`. `Session.closing` says whether to close after them."""
+        """Run received data and return the replies, joined unless `in_pieces`. Close afterwards if `Session.closing` is set."""
         session = self._session
         if session.tracking is not None and not session.forwarded:
-            # What has changed is told before replies that may show later changes.
+            # Send invalidations before replies that may reflect later changes.
             session.server.trackers.settle()
         if session.keyspace.now_ms != now_ms:
             session.keyspace.advance(now_ms)
@@ -143,38 +143,38 @@ class Engine(Executor):
             if self._awaited is not None:
                 if not self._settle(replies):
                     return b""
-                if not (self.stalled_requests or self._unread or self._fault or self._parser.buffered_bytes):
+                if not (self.stalled_requests or self._unread or self._protocol_error or self._parser.buffered_bytes):
                     return self._joined(replies)
             stalled, self.stalled_requests = self.stalled_requests, []
             self._run(stalled, replies)
             if self.stalled_requests or session.closing:
                 return self._joined(replies)
             data, self._unread = b"".join(self._unread), []
-        if self._fault is None:
+        if self._protocol_error is None:
             self._read_bytes = len(data)
             self._parser.authenticated = session.authenticated
             if session.authenticated:
                 requests = self._parser.take(data)
                 if requests:
                     self._begin(requests, replies)
-                self._fault = self._parser.fault
+                self._protocol_error = self._parser.fault
             else:
-                self._fault = self._feed_guarded(data, replies)
-        if self._fault is not None and not session.closing and not self.stalled_requests:
-            replies.append(self.refuse(self._fault))
+                self._protocol_error = self._feed_unauthenticated(data, replies)
+        if self._protocol_error is not None and not session.closing and not self.stalled_requests:
+            replies.append(self.refuse(self._protocol_error))
         return self._joined(replies)
 
     def _joined(self, replies: list[bytes]) -> bytes | list[bytes]:
         if len(replies) == 1:
             return replies[0]
-        if self._is_long:
-            self._is_long = False
+        if self._has_large_reply:
+            self._has_large_reply = False
             if self.in_pieces:
                 return replies
         return b"".join(replies)
 
-    def _feed_guarded(self, data: bytes, replies: list[bytes]) -> str | None:
-        """Run one request at a time, so that each is held to the limits of the state that the one before left."""
+    def _feed_unauthenticated(self, data: bytes, replies: list[bytes]) -> str | None:
+        """Parse and run one request at a time, so that the parser's limits follow the authentication state."""
         self._parser.feed(data)
         try:
             for request in self._parser.requests():
@@ -184,12 +184,12 @@ class Engine(Executor):
                 self._parser.authenticated = self._session.authenticated
                 if self._session.closing or self.stalled_requests:
                     break
-        except RequestError as fault:
-            return str(fault)
+        except RequestError as protocol_error:
+            return str(protocol_error)
         return None
 
     def run(self, requests: list[list[bytes]], now_ms: int, size: int) -> bytes | list[bytes]:
-        """Run requests that were read elsewhere, where none waits. Returns all replies, joined (but see `in_pieces`)."""
+        """Run already parsed requests while none is stalled. Returns the replies, joined unless `in_pieces`."""
         session = self._session
         if session.keyspace.now_ms != now_ms:
             session.keyspace.advance(now_ms)
@@ -208,7 +208,7 @@ class Engine(Executor):
         note_suspended(self._session, entry, request)
         replies: list[bytes] = []
         self.stalled_requests = [request]
-        if self._hand_over():
+        if self._submit():
             self._settle(replies)
         return self._joined(replies)
 
@@ -217,38 +217,38 @@ class Engine(Executor):
         return read_refusal(self._session, entry, size)
 
     def wake(self) -> None:
-        """Say that replies are there that were waited for elsewhere."""
+        """Report that deferred replies have arrived."""
         try:
             self._on_ready()
-        except Exception as failure:  # noqa: BLE001 - one connection's fault must not end the others, whose replies came with these
+        except Exception as failure:  # noqa: BLE001 - one connection's error must not affect others whose replies arrived too
             self._session.server.report_failure(self._session.last_command, failure)
 
-    def refuse(self, fault: str) -> bytes:
-        """Return the answer to bytes that are no request; the connection must close after it."""
+    def refuse(self, protocol_error: str) -> bytes:
+        """Return the reply for a protocol error. The connection must close after it."""
         session = self._session
         session.server.protocol_errors += 1
         session.closing = True
-        return error(f"ERR {fault}") if session.reply_mode == REPLY_ON else b""
+        return error(f"ERR {protocol_error}") if session.reply_mode == REPLY_ON else b""
 
     def _begin(self, requests: list[list[bytes]], replies: list[bytes]) -> None:
         if self._sampler is not None:
             self._due = self._sampler.due(len(requests))
         session = self._session
-        alike = session.transaction is None and (session.store.log is not None or self._relays) and self._may_do_all
-        if not (alike and self._hand_over_alike(requests, replies)):
+        may_batch = session.transaction is None and (session.store.log is not None or self._relays) and self._may_do_all
+        if not (may_batch and self._submit_uniform(requests, replies)):
             self._run(requests, replies)
 
     def _run(self, requests: list[list[bytes]], replies: list[bytes]) -> None:
-        """Run requests until all are done, one is held back, or one closes the connection."""
+        """Run requests until all are done, one stalls, or one closes the connection."""
         while requests:
             requests = self._run_some(requests, replies)
 
     def _run_some(self, requests: list[list[bytes]], replies: list[bytes]) -> list[list[bytes]]:
-        """Run requests; return those to go on with, where the replies to one that others answer are there at once."""
+        """Run requests. If a deferred reply arrives synchronously, return the remaining requests."""
         session = self._session
         self._rebind = True
         count = large = 0
-        left: list[list[bytes]] = []
+        remaining: list[list[bytes]] = []
         pending = iter(requests)
         self._replies = replies
         for request in pending:
@@ -260,9 +260,9 @@ class Engine(Executor):
             reply = execute(request)
             if reply is None:
                 self.stalled_requests = [request, *pending]
-                if self._hand_over():
+                if self._submit():
                     self._settle(replies)
-                    left, self.stalled_requests = self.stalled_requests, []
+                    remaining, self.stalled_requests = self.stalled_requests, []
                 break
             count += 1
             self._add(reply, replies)
@@ -274,41 +274,41 @@ class Engine(Executor):
                 break
         self._replies = []
         if large > OUTPUT_PIECE_BYTES:
-            self._is_long = True
+            self._has_large_reply = True
         session.commands += count
         session.server.processed += count
-        return left
+        return remaining
 
     def _add(self, reply: bytes | Pieces, replies: list[bytes]) -> None:
-        """Add a reply where CLIENT REPLY lets it through."""
+        """Append a reply unless CLIENT REPLY suppresses it."""
         session = self._session
         if session.reply_mode == REPLY_ON:
             if isinstance(reply, bytes):
                 replies.append(reply)
             else:
                 replies += reply
-                self._is_long = True
+                self._has_large_reply = True
         elif session.reply_mode == REPLY_SKIP_NEXT:
             session.reply_mode = REPLY_SKIP
         elif session.reply_mode == REPLY_SKIP:
             session.reply_mode = REPLY_ON
             self._rebind = True
 
-    # Replies that come later
+    # Deferred replies
 
-    def _hand_over(self) -> bool:
-        """Have the first waiting command answered, with those like it behind it. Returns whether the replies are there already."""
+    def _submit(self) -> bool:
+        """Submit the first stalled command and the compatible ones after it. Return True if the replies are already available."""
         session = self._session
         if session.later is not None:
             ran_ns = session.server.observed.took_ns if session.server.aside.has_suspended(session) else 0
             start, session.later = session.later, None
             entry = self._table.resolve(self.stalled_requests[0])
             assert entry is not None
-            run = self._run_of([entry], None, writes=True)
+            run = self._new_batch([entry], None, writes=True)
             run.since_ns -= ran_ns
             session.trace = None
-            start(lambda reply: self._answered(run, [reply]))
-            # It may have been answered already.
+            start(lambda reply: self._on_replies(run, [reply]))
+            # The reply may have arrived synchronously.
             self._awaited = run
             return run.answered
         head, self._head = self._head, None
@@ -320,7 +320,7 @@ class Engine(Executor):
         writes = "write" in head.flags
         entries = [head]
         if not self._due and session.trace is None:
-            # What pauses none of a kind pauses no other of it.
+            # A pause that lets one read or write through lets all of that kind through.
             kind = "write" if writes else "readonly"
             for request in islice(self.stalled_requests, 1, None):
                 entry = self._data_command(request)
@@ -329,18 +329,18 @@ class Engine(Executor):
                 if entry.denies_oom and not session.keyspace.make_room(session.store):
                     break
                 entries.append(entry)
-        run = self._awaited = self._run_of(entries, log, writes=writes)
+        run = self._awaited = self._new_batch(entries, log, writes=writes)
         if writes:
             session.trace = None
             for entry in entries:
                 entry.calls += 1
-            log.write(session.resp, self.stalled_requests[: len(entries)], partial(self._answered, run))
+            log.write(session.resp, self.stalled_requests[: len(entries)], partial(self._on_replies, run))
         else:
-            log.read(partial(self._answered, run))
+            log.read(partial(self._on_replies, run))
         return False
 
     def _route(self, head: Command) -> bool:
-        """Run waiting commands where their keys are, as many as may run together. Returns whether the replies are there already."""
+        """Route as many stalled commands as fit in one batch. Return True if the replies are already available."""
         session = self._session
         entries = [head]
         marked = session.tracking is not None and session.tracking.caching
@@ -361,12 +361,12 @@ class Engine(Executor):
         return self._send(entries)
 
     def _send(self, entries: list[Command]) -> bool:
-        """Have the commands at the head of what waits run where their keys are; return whether the replies are there already."""
+        """Send the leading stalled commands to their keys' nodes. Return True if the replies are already available."""
         session = self._session
         requests = self.stalled_requests[: len(entries)]
-        run = self._awaited = self._run_of(entries, None, writes=True)
+        run = self._awaited = self._new_batch(entries, None, writes=True)
         router = session.server.router
-        done = partial(self._answered, run)
+        done = partial(self._on_replies, run)
         if router is not None:
             replies = router.run(session, entries, requests, self.call_here, done)
         else:
@@ -377,8 +377,8 @@ class Engine(Executor):
         run.outcome, run.answered = replies, True
         return True
 
-    def _hand_over_alike(self, requests: list[list[bytes]], replies: list[bytes]) -> bool:
-        """Answer a read of nothing but plain SETs or GETs that run elsewhere, else return False. This halves their cost."""
+    def _submit_uniform(self, requests: list[list[bytes]], replies: list[bytes]) -> bool:
+        """Fast path for a read of only plain SETs or only GETs to forward, which halves their cost. Return False otherwise."""
         session = self._session
         store = session.store
         log = store.log
@@ -407,26 +407,26 @@ class Engine(Executor):
             if any(log.refuses(entry, request) is not None for request in requests):
                 return False
             self.stalled_requests = requests
-            run = self._awaited = self._run_of([entry] * count, log, writes=True)
-            log.write(session.resp, requests, partial(self._answered, run))
+            run = self._awaited = self._new_batch([entry] * count, log, writes=True)
+            log.write(session.resp, requests, partial(self._on_replies, run))
         entry.calls += count
         return True
 
-    def _run_of(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> Run:
-        """Return commands that are handed over now."""
+    def _new_batch(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> Run:
+        """Create the record for a batch that is being submitted."""
         session = self._session
         if session.tracking is not None:
             session.tracking.waits = True
         return Run(entries, log, writes, trace=session.trace, since_ms=session.last_ms, since_ns=session.server.observed.timer())
 
-    def _answered(self, run: Run, outcome: Sequence[bytes] | bytes | str | None) -> None:
+    def _on_replies(self, run: Run, outcome: Sequence[bytes] | bytes | str | None) -> None:
         run.outcome = outcome
         run.answered = True
         if self._awaited is run:
             self._on_ready()
 
     def _settle(self, replies: list[bytes]) -> bool:
-        """Take the replies to the run at the head of what waits; False where they are yet to come."""
+        """Collect the replies of the pending batch. Return False if they have not arrived."""
         run = self._awaited
         assert run is not None
         if not run.answered:
@@ -437,7 +437,7 @@ class Engine(Executor):
         if outcome is None:
             if session.tracking is not None:
                 session.tracking.waits = False
-            # A store that was dropped meanwhile has another log, which is to be asked again.
+            # If the store was dropped meanwhile, it has another log, and the read barrier must be repeated.
             if session.store.log is run.log:
                 self._cleared = count
                 self._since_ms = run.since_ms
@@ -454,7 +454,7 @@ class Engine(Executor):
         elif count > 1 and run.trace is None and session.reply_mode == REPLY_ON:
             joined = b"".join(outcome)
             if not joined.startswith(b"-") and b"\n-" not in joined:
-                # No error is among them, and none is to be looked at.
+                # There are no errors, so the replies need no individual processing.
                 replies.append(joined)
                 outcome = ()
         for entry, request, reply in zip(run.entries, self.stalled_requests, outcome, strict=False):
@@ -464,7 +464,7 @@ class Engine(Executor):
                 server.tracer.execute(run.trace, entry, session, request, partial(_same, reply), run.since_ms)
             self._add(reply, replies)
         if replies and len(replies[-1]) > OUTPUT_PIECE_BYTES:
-            self._is_long = True
+            self._has_large_reply = True
         del self.stalled_requests[:count]
         session.commands += count
         server.processed += count
@@ -473,18 +473,18 @@ class Engine(Executor):
 
 
 def _record(entries: list[Command], took_ns: int) -> None:
-    """Record how long it took until commands were answered; those that lie side by side are mostly one and the same."""
+    """Record the latency of a batch. Adjacent entries are usually the same command, so they are grouped."""
     last, count = entries[0], 0
     for entry in entries:
         if entry is not last:
             last.durations.record(took_ns, count)
             last, count = entry, 0
         count += 1
-    # One that blocks waits for others, not for this node.
+    # A blocking command's wait is not this node's latency.
     if last.blocks is None:
         last.durations.record(took_ns, count)
 
 
 def _same(reply: bytes, request: list[bytes]) -> bytes:
-    """Return the reply that a request got."""
+    """Return ``reply``; lets the tracer record a command that has already run."""
     return reply

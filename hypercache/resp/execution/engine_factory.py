@@ -1,4 +1,4 @@
-"""Which engine runs the requests of a connection: the compiled one, with the one in Python behind it, or that one alone."""
+"""Creates a connection's engine: the compiled engine with a Python fallback, or the Python engine alone."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ _QUIET: Final = frozenset(
         "script|exists", "script|load", "slowlog|get", "slowlog|len", "slowlog|reset", "time", "unwatch", "wait", "watch",
     )
 )  # fmt: skip
-"""Commands that are not about keys, and after which others are run as before."""
+"""Keyless commands that do not change how later commands run."""
 
 _SIMPLE: Final = _QUIET | {"client|info", "client|list", "config|set", "discard", "hello", "select", "swapdb"}
-"""With others of which that is not so. The compiled engine may call them like those on keys: their functions do all that is due."""
+"""Keyless commands that the compiled engine may call directly, because their functions need no special handling."""
 
 
 def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_ready: Callable[[], None] = lambda: None) -> Any:
-    """Return what runs a connection's requests, with all that `Engine` has; there, too, it is said what the arguments mean."""
+    """Return the engine for a connection. It has the interface of `Engine`, which documents the parameters."""
     engine = Engine(session, table, parser, on_ready)
     if not COMPILED:
         return engine
@@ -53,19 +53,19 @@ def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_
 
 
 @cache
-def _own_functions() -> dict[str, CommandFunction]:
-    """Return what HyperCache's own commands do, by their names."""
+def _built_in_functions() -> dict[str, CommandFunction]:
+    """Return the functions of the built-in commands by name."""
     from hypercache.resp import built_in_commands
 
     return {name: entry.function for name, entry in built_in_commands().commands.items()}
 
 
 def _core_for(server: ServerContext) -> Any:
-    """Return what the compiled engines of a node share; they run the commands that are HyperCache's own."""
+    """Create the state shared by a node's compiled engines. They accelerate only unmodified built-in commands."""
     from hypercache.core._compiled import Core
 
-    own = _own_functions()
-    served = {name: entry for name, entry in server.table.commands.items() if entry.function is own.get(name)}
+    built_in = _built_in_functions()
+    served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
     core = Core(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     core.serve(served, server.table.commands.values(), _SIMPLE, _QUIET)
     server.channels.fan_out = core.fan_out

@@ -1,4 +1,4 @@
-"""One command of a connection: found, checked, run."""
+"""Looks up, checks and runs a single command of a connection."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.stats.tracing import UNTRACED
 from hypercache.resp.table import Command, CommandTable
 
-_SHOWN_ARGUMENTS_BYTES: Final = 128
+_ECHOED_ARGUMENTS_BYTES: Final = 128
 _HTTP: Final = (b"POST", b"HOST:")
-"""They begin lines of a browser's request, behind which a web page can put commands. Redis closes the connection on them, too."""
+"""Lines of an HTTP request, in which a web page could smuggle commands. As in Redis, they close the connection."""
 
 
 _WHILE_BUSY: Final = frozenset(("hello",))
-"""Commands that run while a script is busy, though their flags do not say so."""
+"""Commands allowed while a script is busy, although they lack the ``allow_busy`` flag."""
 
 _NOT_QUEUED: Final = frozenset(("save",))
-"""Likewise those that are no part of a transaction."""
+"""Commands forbidden in a transaction, although they lack the ``no_multi`` flag."""
 
 
 class Executor:
@@ -50,22 +50,22 @@ class Executor:
     def __init__(self, session: Session, table: CommandTable) -> None:
         self._session = session
         self._table = table
-        # Whether what runs commands must be looked up again: one may have changed it.
+        # Whether the execute function must be selected again, because a command may have changed the session.
         self._rebind = False
         tracer = session.server.tracer
-        # Of what another node sends here that one has taken its sample.
+        # Forwarded commands were already sampled by the originating node.
         self._sampler = tracer.sampler if tracer is not None and not session.forwarded else None
         self._trace = table.find(b"hypercache.trace")
-        # Whether one of the commands that run is picked to be traced.
+        # Whether one of the current commands is sampled for tracing.
         self._due = False
-        # How many reads of a store that a log changes may be run by now, and when the log was asked for them.
+        # The number of reads that have passed the Raft read barrier, and when the barrier was requested.
         self._cleared = 0
         self._since_ms = 0
-        # Those to the commands of this read so far.
+        # The replies of the current socket read so far.
         self._replies: list[bytes] = []
-        # The command that was to run, where it is for a log or a router.
+        # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
-        # 1 for each slot of the selected store whose commands run here; None where all do.
+        # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
 
     def _refuse(self, entry: Command | None, line: str) -> bytes:
@@ -80,8 +80,8 @@ class Executor:
         self._session.server.note_error(reply)
         return reply
 
-    def _admitted(self, request: list[bytes]) -> Command | bytes:
-        """Return the command that a request is; the error reply where it may not run."""
+    def _admit(self, request: list[bytes]) -> Command | bytes:
+        """Return a request's command, or the error reply if it may not run."""
         session = self._session
         entry = self._table.by_spelling.get(request[0]) or self._table.find(request[0])
         if entry is None:
@@ -92,7 +92,7 @@ class Executor:
         if entry.subcommands and len(request) > 1:
             sub = entry.subcommands.get(request[1].lower())
             if sub is None:
-                shown = request[1][:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
+                shown = request[1][:_ECHOED_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
                 return self._refuse(entry, f"ERR unknown subcommand '{shown}'. Try {entry.name.upper()} HELP.")
             entry = sub
         if not entry.min_arguments <= len(request) <= entry.max_arguments:
@@ -118,8 +118,8 @@ class Executor:
         return entry
 
     def _execute(self, request: list[bytes]) -> bytes | None:
-        """Run one command; None where a pause holds it back, or its reply comes later."""
-        entry = self._admitted(request)
+        """Run one command. Returns None if it is paused or its reply is deferred."""
+        entry = self._admit(request)
         if type(entry) is bytes:
             return entry
         assert isinstance(entry, Command)
@@ -144,7 +144,7 @@ class Executor:
     def _run_later(
         self, entry: Command, request: list[bytes]
     ) -> Callable[[Session, Command, list[bytes], Callable[[bytes], None]], None] | None:
-        """Return what runs a command that may have to wait, or take long; None where it is run like any other."""
+        """Return the runner for a command that may block or take long, or None for an ordinary command."""
         server = self._session.server
         if entry.steps is not None and server.steps is not None:
             return server.steps.run
@@ -155,10 +155,10 @@ class Executor:
         return None
 
     def _queue(self, request: list[bytes]) -> bytes | None:
-        """Keep a command for EXEC; those that are about the transaction itself run at once."""
+        """Queue a command for EXEC. Commands that control the transaction run immediately."""
         transaction = self._session.transaction
         assert transaction is not None
-        entry = self._admitted(request)
+        entry = self._admit(request)
         if type(entry) is bytes:
             transaction.broken = True
             return entry
@@ -183,11 +183,11 @@ class Executor:
         return self._session.authenticated and self._session.account.rights is None
 
     def call_here(self, entry: Command, request: list[bytes]) -> bytes:
-        """Run a command on data of which the router says that it runs here; `Engine` counts it with the others of its run."""
+        """Run a data command that the router assigned to this node. `Engine` counts it with its batch."""
         return call_here(self._session, entry, request)
 
     def _execute_watched(self, request: list[bytes]) -> bytes | None:
-        """Run one command and record it, if it is one that is traced."""
+        """Run one command, and record it if it is traced."""
         session = self._session
         tracer = session.server.tracer
         assert tracer is not None
@@ -210,9 +210,9 @@ class Executor:
             return error(f"{INTERNAL_ERROR_LINE} {tracer.label(trace)}")
         return reply
 
-    def _execute_marked(self, request: list[bytes]) -> bytes | None:
-        """Run the command of which CLIENT CACHING has said whether what it reads is remembered."""
-        reply = self._usual()(request)
+    def _execute_after_caching(self, request: list[bytes]) -> bytes | None:
+        """Run the command that follows CLIENT CACHING."""
+        reply = self._for_session()(request)
         tracking = self._session.tracking
         if reply is not None and tracking is not None and request[0].upper() != b"CLIENT":
             tracking.ran()
@@ -220,31 +220,31 @@ class Executor:
         return reply
 
     def _chosen(self) -> Callable[[list[bytes]], bytes | None]:
-        """Return what runs the next command."""
+        """Return the execute function for the next command."""
         tracking = self._session.tracking
-        return self._execute_marked if tracking is not None and tracking.caching else self._usual()
+        return self._execute_after_caching if tracking is not None and tracking.caching else self._for_session()
 
-    def _usual(self) -> Callable[[list[bytes]], bytes | None]:
-        """Return what runs commands of this client."""
+    def _for_session(self) -> Callable[[list[bytes]], bytes | None]:
+        """Return the execute function for the session's current mode."""
         session = self._session
-        return self._execute_heard if session.channels or session.reply_mode != REPLY_ON else self._for_store()
+        return self._execute_with_push if session.channels or session.reply_mode != REPLY_ON else self._for_store()
 
-    def _execute_heard(self, request: list[bytes]) -> bytes | None:
-        """Run one command of a client that may hear of it: that comes behind the replies to those before, and before its own."""
+    def _execute_with_push(self, request: list[bytes]) -> bytes | None:
+        """Run a command that may push messages to its own client. They go after earlier replies and before its own."""
         session = self._session
         push, session.push = session.push, self._replies.append
-        mine = session.push
+        capture = session.push
         try:
             reply = self._for_store()(request)
             session.server.channels.flush(session)
         finally:
-            # The connection may be gone by now.
-            if session.push is mine:
+            # The connection may have closed meanwhile.
+            if session.push is capture:
                 session.push = push
         return reply
 
     def _for_store(self) -> Callable[[list[bytes]], bytes | None]:
-        """Return what runs commands on the selected store."""
+        """Return the execute function for the selected store."""
         session = self._session
         store = session.store
         if session.transaction is not None:
@@ -257,7 +257,7 @@ class Executor:
         return self._execute_routed
 
     def _execute_routed(self, request: list[bytes]) -> bytes | None:
-        """Run one command where other nodes have keys too, or its reply waits for something; None where it is part of a run."""
+        """Run one command on a sharded or guarded store. Returns None if it must be submitted in a batch."""
         entry = self._data_command(request)
         if entry is None or self._session.server.aside.away:
             return self._execute(request)
@@ -272,7 +272,7 @@ class Executor:
         return None
 
     def _execute_logged(self, request: list[bytes]) -> bytes | None:
-        """Run one command while a store is selected that a log changes; None where the log has to be asked."""
+        """Run one command on a Raft store. Returns None if it must go through the log."""
         entry = self._data_command(request)
         if entry is None or self._session.server.aside.away:
             return self._execute(request)
@@ -296,7 +296,7 @@ class Executor:
         return None
 
     def _data_command(self, request: list[bytes]) -> Command | None:
-        """Return the command on data that a request is; None where it is another, or none that may run."""
+        """Return a request's command if it is a data command that may run, otherwise None."""
         entry = self._table.by_spelling.get(request[0]) or self._table.find(request[0])
         if entry is not None and entry.subcommands:
             entry = entry.subcommands.get(request[1].lower()) if len(request) > 1 else None
@@ -312,13 +312,13 @@ class Executor:
         return entry if session.authenticated and (rights is None or rights.denial(entry, request) is None) else None
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
-        """Say whether a command's reply may come later, whichever node has its keys."""
+        """Return True if a command's reply may be deferred, whichever node owns its keys."""
         if self._session.store.log is not None and (entry.runs_script or entry.name == batch.name):
             return True
         return entry.answers_later or ((entry.takes_time or entry.deletes) and self._run_later(entry, request) is not None)
 
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
-        """Say whether a command must wait for the end of a pause, or of what is aside."""
+        """Return True if a command must wait for a pause or a suspended script to end."""
         server = self._session.server
         if server.aside.away and "allow_busy" not in entry.flags:
             return True
@@ -328,12 +328,12 @@ class Executor:
 def _unknown(request: list[bytes]) -> str:
     shown = ""
     for argument in _texts(request[1:]):
-        if len(shown) >= _SHOWN_ARGUMENTS_BYTES:
+        if len(shown) >= _ECHOED_ARGUMENTS_BYTES:
             break
-        shown += f"'{argument[: _SHOWN_ARGUMENTS_BYTES - len(shown)]}' "
-    name = request[0][:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
+        shown += f"'{argument[: _ECHOED_ARGUMENTS_BYTES - len(shown)]}' "
+    name = request[0][:_ECHOED_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape")
     return f"ERR unknown command '{name}', with args beginning with: {shown}"
 
 
 def _texts(arguments: Iterable[bytes]) -> Iterable[str]:
-    return (argument[:_SHOWN_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape") for argument in arguments)
+    return (argument[:_ECHOED_ARGUMENTS_BYTES].decode("utf-8", "surrogateescape") for argument in arguments)

@@ -1,7 +1,7 @@
-"""Commands that may take long are run in steps: between two of them others are served.
+"""Runs slow commands in steps, serving other clients between the steps.
 
-A *walk* is such a command: a generator that yields often, and returns the reply. Where it yields a function, that is called in a
-thread, and its result sent back: for work on bytes that needs nothing else. A walk sees what others do meanwhile.
+Such a command is a *walk*: a generator that yields often and returns the reply. If it yields a function, that function runs in a
+thread and its result is sent back; this is for self-contained work on bytes. A walk sees concurrent changes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def whole(walk: Walk) -> bytes:
-    """Go all steps at once; return the reply."""
+    """Run a walk to completion and return the reply."""
     result = None
     while True:
         try:
@@ -38,7 +38,7 @@ def whole(walk: Walk) -> bytes:
 
 
 def at_length(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
-    """Finish a command that takes long: in steps if its reply may come later, else at once. ``args`` is the very list it got."""
+    """Run a walk in steps if its reply may be deferred, otherwise at once. ``args`` must be the command's own list object."""
     steps = session.server.steps
     if steps is None or session.asked is not args:
         return whole(walk)
@@ -47,16 +47,16 @@ def at_length(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
 
 
 class Steps:
-    """Runs commands a step at a time, clients in turn. The reactor provides threads; ``timer`` returns monotonic seconds."""
+    """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds."""
 
     def __init__(self, clock: Any, timer: Callable[[], float]) -> None:
         self._clock = clock
         self._timer = timer
-        # With what each is sent when it goes on.
+        # The running walks, each with the value to send when it resumes.
         self._running: deque[tuple[Session, Walk, Done, Any]] = deque()
 
     def run(self, session: Session, entry: Command, request: list[bytes], done: Done) -> None:
-        """Run a command that is declared with steps. ``done`` is called with the reply, perhaps before this returns."""
+        """Run a command that declares ``steps``. ``done`` is called with the reply, possibly before this returns."""
         assert entry.steps is not None, "only such commands come here"
         store, router = session.store, session.server.router
         log, guard = store.log, store.guard
@@ -66,21 +66,21 @@ class Steps:
                 done(error(refusal))
                 return
             walk = entry.steps(session, request)
-            log.read(lambda fault: done(error(fault)) if fault is not None else self.go(session, walk, done))
+            log.read(lambda failure: done(error(failure)) if failure is not None else self.go(session, walk, done))
         elif entry.everywhere and router is not None and (router.relays or router.owned(store) is not None):
             submit(session, request, done)
         elif guard is not None:
 
-            def answered(reply: bytes | Pieces) -> None:
-                if not guard.hold([entry], [request], lambda fault: done(reply if fault is None else error(fault))):
+            def on_reply(reply: bytes | Pieces) -> None:
+                if not guard.hold([entry], [request], lambda failure: done(reply if failure is None else error(failure))):
                     done(reply)
 
-            self.go(session, entry.steps(session, request), answered)
+            self.go(session, entry.steps(session, request), on_reply)
         else:
             self.go(session, entry.steps(session, request), done)
 
     def go(self, session: Session, walk: Walk, done: Done) -> None:
-        """Run the steps of a walk, unless the session closes. ``done`` gets the reply, perhaps before this returns."""
+        """Run a walk until it ends or the session closes. ``done`` gets the reply, possibly before this returns."""
         self._add(session, walk, done, None)
 
     def _add(self, session: Session, walk: Walk, done: Done, result: Any) -> None:
@@ -90,15 +90,15 @@ class Steps:
             return
         self._running.append((session, walk, done, result))
         if len(self._running) == 1:
-            # What takes no time is answered at once.
-            self._go_on()
+            # Start now, so that a short walk replies synchronously.
+            self._run_slice()
 
-    def _go_on(self) -> None:
-        """Go on with the first for a moment; if it is not done then, it has its next turn behind the others."""
+    def _run_slice(self) -> None:
+        """Run the first walk for one time slice, and requeue it if it is unfinished."""
         session, walk, done, result = self._running[0]
         if session.server.aside.away:
-            # Nobody sees half of what a script does.
-            session.server.aside.after(self._go_on)
+            # A suspended script's partial writes must not be visible.
+            session.server.aside.after(self._run_slice)
             return
         end = self._timer() + STEP_SECONDS
         reply: bytes | Pieces | None = None
@@ -112,23 +112,23 @@ class Steps:
             reply = over.value
         except CommandError as refusal:
             reply = error(refusal.line)
-        except Exception as failure:  # noqa: BLE001 - one command's bug must not take the connection or the node along
+        except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
             session.server.report_failure(session.last_command, failure)
             reply = INTERNAL_ERROR
         self._running.popleft()
         if reply is None and work is None and not session.closing:
             self._running.append((session, walk, done, None))
         if self._running:
-            self._clock.callLater(STEP_PAUSE_SECONDS, self._go_on)
+            self._clock.callLater(STEP_PAUSE_SECONDS, self._run_slice)
         if work is not None:
             self._clock.callInThread(self._work, work, partial(self._add, session, walk, done))
         elif reply is not None:
             done(reply)
 
     def _work(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Do a piece of work in a thread."""
+        """Run a yielded function in a worker thread."""
         try:
             result = work()
-        except Exception as failure:  # noqa: BLE001 - it is the command's, whose client must have a reply
+        except Exception as failure:  # noqa: BLE001 - the client must still get a reply
             result = failure
         self._clock.callFromThread(then, result)

@@ -1,4 +1,4 @@
-"""A command on data that is no client's own request: it runs where its keys are, and its reply waits for what it promises."""
+"""Runs internally generated data commands, with the same routing and reply guarantees as client requests."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
 
 def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
-    """Run a command on data that is known to run here. The caller counts it. Raises ComesLaterError if it has to wait."""
+    """Run a data command locally. The caller counts it. Raises ComesLaterError if it has to wait."""
     if session.server.aside.away:
-        # Until then its keys may have gone elsewhere.
+        # Resubmit, because its keys may move while the script is suspended.
         raise ComesLaterError(lambda done: session.server.aside.after(partial(submit, session, request, done)))
     if entry.denies_oom and not session.keyspace.has_room(session.store):
         return error(OUT_OF_MEMORY)
@@ -53,7 +53,7 @@ def needs_declared_keys(store: StoreLike) -> bool:
 
 
 def runs_at_once(session: Session) -> bool:
-    """Say whether commands on the selected store run here and now, whatever their keys. Replies may still wait for the disk."""
+    """Return True if all commands on the selected store run locally and immediately. Replies may still wait for the disk."""
     store, router = session.store, session.server.router
     if session.clustered or store.log is not None or needs_declared_keys(store):
         return False
@@ -70,13 +70,13 @@ def _answer(session: Session, entry: Command, request: list[bytes], done: Callab
 
 
 def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]) -> None:
-    """Run a command with the session's store, protocol and rights. ``done`` gets the reply, perhaps before this returns."""
+    """Run a command with the session's store, protocol and permissions. ``done`` gets the reply, possibly before this returns."""
     store = session.store
     entry = session.server.table.resolve(request)
     assert entry is not None, "it is one of ours"
     log = store.log
     if log is not None and entry.runs_script:
-        # It asks the log itself.
+        # A script command accesses the log itself.
         _answer(session, entry, request, done)
         return
     if log is not None:
@@ -88,17 +88,17 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
         elif "write" in entry.flags:
             log.write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
         else:
-            log.read(lambda fault: _answer(session, entry, request, done) if fault is None else done(error(fault)))
+            log.read(lambda failure: _answer(session, entry, request, done) if failure is None else done(error(failure)))
         return
 
-    def answered(replies: Sequence[bytes] | bytes) -> None:
+    def on_replies(replies: Sequence[bytes] | bytes) -> None:
         done(replies if isinstance(replies, bytes) else replies[0])
 
     router, run_one = session.server.router, partial(call_here, session)
     replies: Sequence[bytes] | bytes | None
     if router is None:
-        replies = run_here(store, [entry], [request], run_one, answered)
+        replies = run_here(store, [entry], [request], run_one, on_replies)
     else:
-        replies = router.run(session, [entry], [request], run_one, answered)
+        replies = router.run(session, [entry], [request], run_one, on_replies)
     if replies is not None:
-        answered(replies)
+        on_replies(replies)

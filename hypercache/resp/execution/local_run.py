@@ -1,4 +1,4 @@
-"""Commands that run in this node's own store: what they need is fetched first, and their replies wait for what they promise."""
+"""Runs commands on a local store: fetches missing keys first, and delays replies until their guarantees hold."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     Done = Callable[[list[bytes]], None]
 
 NOT_YET: Final = "NOTYET"
-"""Between nodes, the error in whose place a command was not run: it waited here (`Pressure`), and is to be sent again."""
+"""Node-to-node error for a command that timed out under backpressure (`Pressure`) without running. It must be resent."""
 
 MUST_WAIT: Final = "WAIT"
-"""What a source says of a command whose keys cannot be fetched before there is room for them."""
+"""Reported by a source if a command's keys cannot be fetched until memory is free."""
 
 _AHEAD_COUNT: Final = 128
 
@@ -31,10 +31,10 @@ _AHEAD_COUNT: Final = 128
 def run_here(
     store: StoreLike, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done, *, until: float = 0.0
 ) -> list[bytes] | None:
-    """Run commands of one connection on a store, in their order.
+    """Run one connection's commands on a store, in order.
 
-    Returns None if the replies come later: then ``done`` gets them. Commands that still wait for room at ``until`` (the reactor's
-    clock, 0 for never) are answered by `NOT_YET`.
+    Returns None if the replies are deferred; ``done`` then receives them. Commands still under backpressure at ``until`` (reactor
+    clock, 0 for never) fail with `NOT_YET`.
     """
     if store.source is None and store.pressure is None:
         replies: list[bytes] = []
@@ -42,22 +42,22 @@ def run_here(
             for entry, request in zip(entries, requests, strict=True):
                 replies.append(call(entry, request))
         except ComesLaterError as late:
-            _Run(store, entries, requests, call, done, until, replies).wait_for(late)
+            _Pipeline(store, entries, requests, call, done, until, replies).wait_for(late)
             return None
 
-        def released(fault: str | None) -> None:
-            done(replies if fault is None else [error(fault)] * len(replies))
+        def released(failure: str | None) -> None:
+            done(replies if failure is None else [error(failure)] * len(replies))
 
         guard = store.guard
         return None if guard is not None and guard.hold(entries, requests, released) else replies
-    return _Run(store, entries, requests, call, done, until).go_on()
+    return _Pipeline(store, entries, requests, call, done, until).go_on()
 
 
-class _Run:
-    """Commands some of whose keys have to be fetched, and some of which may have to wait for room.
+class _Pipeline:
+    """A pipeline whose commands may need keys fetched or may have to wait for memory.
 
-    What a command is about to read is not evicted between its fetch and its turn. Where one has to wait, those before it have run,
-    and only its own keys are held meanwhile: what waits must not take the room that it waits for.
+    A command's keys are pinned from their fetch until it runs. If a command has to wait, those before it have run and only its own
+    keys stay pinned, so that waiting commands do not occupy the memory that they wait for.
     """
 
     __slots__ = (
@@ -66,8 +66,7 @@ class _Run:
         "_done",
         "_end",
         "_entries",
-        "_faults",
-        "_held",
+        "_failures",
         "_missing",
         "_pinned",
         "_ran",
@@ -77,6 +76,7 @@ class _Run:
         "_size",
         "_store",
         "_until",
+        "_waiting_keys",
     )
 
     def __init__(
@@ -95,57 +95,57 @@ class _Run:
         self._call = call
         self._done = done
         self._until = until
-        # Of those that have had their turn: the replies, and which of them ran.
+        # For the processed commands: their replies, and the indexes of those that ran.
         self._replies = [*replies]
         self._ran = [*range(len(replies))]
-        # Of the others: what cannot be fetched, how many are being fetched, and the keys of each, which must stay until it has run.
-        self._faults: dict[int, str] = {}
+        # For the remaining commands: fetch errors, the number of fetches in flight, and each command's pinned keys.
+        self._failures: dict[int, str] = {}
         self._missing = 0
         self._pinned: deque[list[bytes]] = deque()
-        # How many commands are prepared at once, and up to where they are.
+        # The prefetch window size, and the end of the current window.
         self._ahead = len(entries)
         self._end = 0
-        # How many bytes of commands wait, at most.
+        # Upper limit on the size of the waiting commands, in bytes.
         self._size = 0
-        # The keys of the one that waits for room.
-        self._held: list[bytes] = []
-        # What was answered to one that has waited in vain: the others need not.
+        # The pinned keys of the command that waits for memory.
+        self._waiting_keys: list[bytes] = []
+        # The error of a failed wait. Later commands fail with it without waiting.
         self._refusal: str | None = None
 
     def go_on(self) -> list[bytes] | None:
-        """Run commands until one has to wait; return the replies where all are there."""
+        """Run commands until one has to wait. Return the replies if all are available."""
         while len(self._replies) < len(self._entries):
             if not (self._prepare() and self._run()):
                 return None
         return self._guarded()
 
     def _prepare(self) -> bool:
-        """Have fetched what the next commands lack; False where they wait for that."""
+        """Fetch the missing keys of the next window. Return False if fetches are in flight."""
         entries, requests, store = self._entries, self._requests, self._store
         first = len(self._replies)
         self._end = min(len(entries), first + self._ahead)
         source = store.source
         if source is None:
             return True
-        places = range(first, self._end)
-        for place in places:
-            keys = self._keys_of(place)
+        indexes = range(first, self._end)
+        for index in indexes:
+            keys = self._keys_of(index)
             store.pin(keys)
             self._pinned.append(keys)
-        store.unpin(self._held)
-        self._held = []
-        self._faults = {}
+        store.unpin(self._waiting_keys)
+        self._waiting_keys = []
+        self._failures = {}
         self._missing = 1
-        for place in places:
+        for index in indexes:
             self._missing += 1
-            if not source.prepare(store, [entries[place]], [requests[place]], partial(self._prepared, place)):
+            if not source.prepare(store, [entries[index]], [requests[index]], partial(self._prepared, index)):
                 self._missing -= 1
         self._missing -= 1
         return not self._missing
 
-    def _prepared(self, place: int, fault: str | None) -> None:
-        if fault is not None:
-            self._faults[place] = fault
+    def _prepared(self, index: int, failure: str | None) -> None:
+        if failure is not None:
+            self._failures[index] = failure
         self._missing -= 1
         if not self._missing and self._run():
             self._tell(self.go_on())
@@ -155,31 +155,31 @@ class _Run:
             self._done(replies)
 
     def _run(self) -> bool:
-        """Run what is prepared; False where a command has to wait for room."""
-        entries, requests, store, replies, faults = self._entries, self._requests, self._store, self._replies, self._faults
+        """Run the prepared commands. Return False if one has to wait."""
+        entries, requests, store, replies, failures = self._entries, self._requests, self._store, self._replies, self._failures
         pressure, pinned = store.pressure, self._pinned
         first = len(replies)
         try:
-            for place in range(first, self._end):
-                entry, fault = entries[place], faults.get(place)
-                if fault == MUST_WAIT and place > first and self._refusal is None:
-                    # Those before it have run, and hold nothing any more: what it needs may find room now.
-                    self._ahead = 2 * (place - first)
+            for index in range(first, self._end):
+                entry, failure = entries[index], failures.get(index)
+                if failure == MUST_WAIT and index > first and self._refusal is None:
+                    # The earlier commands have run and unpinned their keys, so there may be enough memory now.
+                    self._ahead = 2 * (index - first)
                     return True
-                if fault == MUST_WAIT or (fault is None and pressure is not None and not pressure.admits(store, entry)):
+                if failure == MUST_WAIT or (failure is None and pressure is not None and not pressure.admits(store, entry)):
                     if self._refusal is None:
-                        self._wait(place, fetches=fault is not None)
+                        self._wait(index, fetches=failure is not None)
                         return False
-                    fault = self._refusal
-                if fault is None:
+                    failure = self._refusal
+                if failure is None:
                     try:
-                        replies.append(self._call(entry, requests[place]))
+                        replies.append(self._call(entry, requests[index]))
                     except ComesLaterError as late:
                         self.wait_for(late)
                         return False
-                    self._ran.append(place)
+                    self._ran.append(index)
                 else:
-                    replies.append(error(fault))
+                    replies.append(error(failure))
                 if pinned:
                     store.unpin(pinned.popleft())
         finally:
@@ -188,57 +188,57 @@ class _Run:
         return True
 
     def _let_go(self) -> None:
-        """Hold no more the keys of those that were prepared."""
+        """Unpin the keys of the prepared commands."""
         while self._pinned:
             self._store.unpin(self._pinned.popleft())
 
     def wait_for(self, late: ComesLaterError) -> None:
-        """Go on when the next command's reply is there."""
+        """Resume when the next command's deferred reply arrives."""
 
-        def came(reply: bytes) -> None:
+        def on_reply(reply: bytes) -> None:
             self._ran.append(len(self._replies))
             self._replies.append(reply)
             self._tell(self.go_on())
 
-        late.start(came)
+        late.start(on_reply)
 
-    def _keys_of(self, place: int) -> list[bytes]:
-        request = self._requests[place]
-        return [request[at] for at in key_places(self._entries[place], request)]
+    def _keys_of(self, index: int) -> list[bytes]:
+        request = self._requests[index]
+        return [request[i] for i in key_places(self._entries[index], request)]
 
-    def _wait(self, place: int, *, fetches: bool) -> None:
-        """Have a command wait for room, and those behind it with it."""
+    def _wait(self, index: int, *, fetches: bool) -> None:
+        """Make a command, and all after it, wait for memory."""
         store, pressure = self._store, self._store.pressure
         assert pressure is not None, "nothing else has anybody wait"
         if store.source is not None:
-            self._held = self._keys_of(place)
-            store.pin(self._held)
+            self._waiting_keys = self._keys_of(index)
+            store.pin(self._waiting_keys)
             self._let_go()
-        # From now on what is prepared may be prepared in vain.
+        # Prefetching may be wasted from now on, so shrink the window.
         self._ahead = _AHEAD_COUNT
-        self._size = self._size or sum(sum(map(len, each)) for each in self._requests[place:])
-        pressure.wait(store, self._entries[place], self._size, self._until, self._released, fetches=fetches)
+        self._size = self._size or sum(sum(map(len, each)) for each in self._requests[index:])
+        pressure.wait(store, self._entries[index], self._size, self._until, self._released, fetches=fetches)
 
-    def _released(self, fault: str | None) -> None:
-        if fault != NOT_YET:
-            self._refusal = fault
+    def _released(self, failure: str | None) -> None:
+        if failure != NOT_YET:
+            self._refusal = failure
             self._tell(self.go_on())
             return
-        self._store.unpin(self._held)
+        self._store.unpin(self._waiting_keys)
         self._replies += [error(NOT_YET)] * (len(self._entries) - len(self._replies))
         self._tell(self._guarded())
 
     def _guarded(self) -> list[bytes] | None:
-        """Return the replies, or have them wait for what they promise."""
+        """Return the replies, or None if the store's guard delays them."""
         replies, ran, guard = self._replies, self._ran, self._store.guard
         if guard is None or not ran:
             return replies
 
-        def released(fault: str | None) -> None:
-            if fault is not None:
-                for place in ran:
-                    replies[place] = error(fault)
+        def released(failure: str | None) -> None:
+            if failure is not None:
+                for index in ran:
+                    replies[index] = error(failure)
             self._done(replies)
 
-        entries, requests = [self._entries[place] for place in ran], [self._requests[place] for place in ran]
+        entries, requests = [self._entries[index] for index in ran], [self._requests[index] for index in ran]
         return None if guard.hold(entries, requests, released) else replies

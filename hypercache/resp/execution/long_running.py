@@ -1,8 +1,7 @@
-"""Work that may take long: the loop goes on while it is set aside.
+"""Suspends long-running scripts so that the event loop keeps running.
 
-It runs on a stack of its own, from which it can leave in the midst of whatever it does. While it is aside, no other command runs on
-this node: they wait, and after a while are answered that it is busy (`hypercache.resp.execution.executor`). Peers are served as
-always.
+The work runs in its own greenlet and can yield at any point. While it is suspended, no other command runs on this node: commands
+wait, and eventually get a BUSY error (`hypercache.resp.execution.executor`). Peers are served as usual.
 """
 
 from __future__ import annotations
@@ -27,37 +26,37 @@ if TYPE_CHECKING:
     Work = Callable[[], bytes]
 
 LEFT: Final = object()
-"""What comes from work that has left to be gone on with."""
+"""The value that the greenlet returns when the work is suspended."""
 
 
 class Aside:
-    """Runs one piece of work at a time."""
+    """Runs one suspendable piece of work at a time."""
 
     def __init__(self, server: ServerContext) -> None:
         self._server = server
         self._clock: Any = None
-        # Has the other stack run some work; returns what came of it, or that it has left. None without a clock.
+        # Runs work in the greenlet, and returns its result or the suspension marker. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
         self.away = False
         self.abandoned = False  # whether the suspended work will never end
-        self.closed = False  # whether new work is refused, because the node stops
-        # About the suspended work: the command that it is, if that is known, and what is called before its reply is delivered.
+        self.closed = False  # whether new work is refused because the node is stopping
+        # The suspended command, if known, and a callback that runs before its reply is delivered.
         self.entry: Command | None = None
         self.on_end: Callable[[], None] | None = None
-        self.came_back: Callable[[], None] = lambda: None  # called when it has ended
-        # The time for which the work runs, and when its slice ends: 0 until it has looked at the clock.
+        self.came_back: Callable[[], None] = lambda: None  # called after suspended work has ended
+        # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
         self._until = 0.0
         self._stack: Any = None
         self._suspended: Session | None = None
         self._resumption: Any = None
         self._done: Callable[[bytes], None] | None = None
-        # Who waits until nothing is aside.
-        self._behind: list[Callable[[], None]] = []
+        # Callbacks that wait for the suspended work to end.
+        self._callbacks: list[Callable[[], None]] = []
 
     @property
     def clock(self) -> Any:
-        """The reactor; None where all work runs to its end at once."""
+        """The reactor. If None, work is never suspended."""
         return self._clock
 
     @clock.setter
@@ -67,27 +66,27 @@ class Aside:
         self.switch = self._stack.switch
 
     def run(self, session: Session, work: Work) -> bytes | None:
-        """Run some work. Returns None where the reply comes by `Session.later`. Raises CommandError after `close`."""
+        """Run work. Returns None if the reply is deferred through `Session.later`. Raises CommandError after `close`."""
         if self.switch is None or self.is_within:
             return work()
         if self.closed:
             raise CommandError("ERR this node stops; the script was not run")
         if self._server.core is not None:
             self._server.core.hand_in()
-        found = self.switch(work)
-        if found is LEFT:
+        result = self.switch(work)
+        if result is LEFT:
             self.leave(session)
             return None
-        if isinstance(found, Exception):
-            raise found
-        reply: bytes = found
+        if isinstance(result, Exception):
+            raise result
+        reply: bytes = result
         return reply
 
     def leave(self, session: Session) -> None:
-        """Take note that the work has left; its reply comes by `Session.later`."""
+        """Record that the work is suspended, and defer its reply through `Session.later`."""
         self._began_ms = session.keyspace.now_ms
-        self._set_away(away=True)
-        self._resumption = self._clock.callLater(0, self._go_on)
+        self._set_suspended(away=True)
+        self._resumption = self._clock.callLater(0, self._resume)
         self._suspended, session.later = session, self._wait
 
     def has_suspended(self, session: Session) -> bool:
@@ -100,18 +99,18 @@ class Aside:
         self._server.choose_engine()
 
     def abandon(self) -> None:
-        """Never resume the suspended work. No command on data runs after this."""
+        """Never resume the suspended work. No data command runs after this."""
         self.abandoned = True
         self._resumption.cancel()
 
     def answer(self, session: Session, work: Work, done: Callable[[bytes], None]) -> None:
-        """Run some work as soon as nothing is aside; ``done`` is called with the reply, or the error, now or later."""
+        """Run work as soon as nothing is suspended. ``done`` is called with the reply or error, now or later."""
         if self.away:
             self.after(partial(self.answer, session, work, done))
             return
         try:
             reply = self.run(session, work)
-        except Exception as failure:  # noqa: BLE001 - whoever waits gets a reply
+        except Exception as failure:  # noqa: BLE001 - the caller must get a reply
             reply = self._reply(failure)
         if reply is not None:
             done(reply)
@@ -121,7 +120,7 @@ class Aside:
         start(done)
 
     def look(self) -> None:
-        """Leave if the work has had its time: for the work itself, now and then."""
+        """Suspend if the time slice is over. The work calls this periodically."""
         if not self.is_within:
             return
         now = self._clock.seconds()
@@ -133,53 +132,53 @@ class Aside:
 
     @property
     def is_within(self) -> bool:
-        """Whether whoever asks is such work."""
+        """Whether the caller is running inside the work's greenlet."""
         return self._stack is not None and getcurrent() is self._stack
 
     def after(self, then: Callable[[], None]) -> None:
-        """Call something when nothing is aside any more."""
-        self._behind.append(then)
+        """Register a callback for when the suspended work has ended."""
+        self._callbacks.append(then)
 
     def _wait(self, done: Callable[[bytes], None]) -> None:
         self._done = done
 
-    def _set_away(self, *, away: bool) -> None:
+    def _set_suspended(self, *, away: bool) -> None:
         self.away = away
         self._server.choose_engine()
 
-    def _go_on(self) -> None:
-        """Give what is aside another slice of time; for the work itself none has passed."""
+    def _resume(self) -> None:
+        """Resume the suspended work for one time slice, with the clock reset to its start time."""
         keyspace = self._server.keyspace
         now_ms = keyspace.now_ms
         keyspace.advance(self._began_ms)
-        found = self._stack.switch(None)
+        result = self._stack.switch(None)
         keyspace.advance(now_ms)
-        if found is LEFT:
-            self._resumption = self._clock.callLater(0, self._go_on)
+        if result is LEFT:
+            self._resumption = self._clock.callLater(0, self._resume)
             return
-        self._set_away(away=False)
+        self._set_suspended(away=False)
         on_end, self.on_end, self.entry, self._suspended = self.on_end, None, None, None
         if on_end is not None:
             on_end()
         done, self._done = self._done, None
         assert done is not None, "somebody waits for it"
-        done(self._reply(found) if isinstance(found, Exception) else found)
-        behind, self._behind = self._behind, []
-        for each in behind:
+        done(self._reply(result) if isinstance(result, Exception) else result)
+        callbacks, self._callbacks = self._callbacks, []
+        for each in callbacks:
             each()
         self.came_back()
 
     def _serve(self, work: Work) -> None:
-        """Run one piece of work after the other, for ever."""
+        """Main loop of the greenlet."""
         leave = getcurrent().parent.switch
         while True:
             self._until = 0.0
-            found: Any
+            result: Any
             try:
-                found = work()
-            except Exception as failure:  # noqa: BLE001 - whoever asked for it hears of it
-                found = failure
-            work = leave(found)
+                result = work()
+            except Exception as failure:  # noqa: BLE001 - passed to the caller as the result
+                result = failure
+            work = leave(result)
 
     def _reply(self, failure: Exception) -> bytes:
         if isinstance(failure, CommandError):

@@ -1,4 +1,4 @@
-"""What CLIENT PAUSE holds back: all commands, or those that write."""
+"""Decides which commands CLIENT PAUSE delays."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 HEARD_ELSEWHERE: Final = frozenset(("pfcount", "publish", "spublish"))
-"""They are no writes, but change what others have: a HyperLogLog's count, who has heard what. Redis takes them for such."""
+"""Commands without the write flag that Redis treats as writes, because they update a cached count or deliver messages."""
 _PAUSES: Final = ("client|unpause", "client|pause")
 
 
 def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
-    """Say whether a command must wait for the end of a pause; end that where it is over."""
+    """Return True if a command must wait for the pause to end. Clears an expired pause."""
     server = session.server
     if session.keyspace.now_ms >= server.pause_until_ms:
         server.pause_until_ms = 0
@@ -26,8 +26,8 @@ def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
     if not server.pause_writes_only and entry.name not in _PAUSES:
         return True
     transaction = session.transaction
-    whole = transaction.queued if transaction is not None and entry.name == "exec" else [(entry, request)]
-    return any(_writes(session, *each) for each in whole)
+    commands = transaction.queued if transaction is not None and entry.name == "exec" else [(entry, request)]
+    return any(_writes(session, *each) for each in commands)
 
 
 def _writes(session: Session, entry: Command, request: list[bytes]) -> bool:
@@ -37,7 +37,7 @@ def _writes(session: Session, entry: Command, request: list[bytes]) -> bool:
 
 
 def _script_flags(session: Session, entry: Command, request: list[bytes]) -> ScriptFlag:
-    """Return what a script says of itself; nothing where it is not known, or faulty."""
+    """Return a script's flags, or no flags if it is unknown or invalid."""
     scripting, libraries = session.server.scripting, session.server.libraries
     script = None
     with suppress(CommandError):

@@ -1,10 +1,10 @@
-"""Keys that clients wait for here and that other nodes have: these are asked to say when there is something in them.
+"""Blocking on remote keys: requests notifications from the nodes that own the keys.
 
-They are asked of many keys at once, answer at once, and tell later, once, of each that had nothing. Answers that are held back
-until there is something would be too many for a link: with a thousand of them nothing else got through.
+One request covers many keys. The owner responds immediately, and later sends one notification for each key that was empty. Long
+polling would not work: 1,000 outstanding requests blocked all other traffic on a link.
 
-A node that has reported a list or a sorted set defers other clients' pops until it is asked again, or the key is released. Any
-member can pop from a raft store, so all of them are asked.
+A node that has reported a list or a sorted set defers other clients' pops until the request is renewed or the key is released. Any
+member can pop from a Raft store, so all members get the request.
 """
 
 from __future__ import annotations
@@ -29,100 +29,100 @@ if TYPE_CHECKING:
 
 AWAIT: Final = "hypercache.await"
 NOTHING: Final = "none"
-"""The type of what is not there, as TYPE has it."""
+"""The type name of a missing key, as in TYPE."""
 
 LASTING: Final = "stream"
-"""The type of values that are read and stay: more may come."""
+"""The type whose reads do not consume data."""
 
 _MORE: Final = b":2\r\n"
-"""There is something, and of more this node will be told."""
+"""The key has data, and the subscription stays active for more."""
 
 LOOKOUT_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
-"""For so long a node remembers that it was asked; it is asked again before."""
+"""Lifetime of a subscription on the owning node. It is renewed earlier."""
 
 
 def kind_of(store: StoreLike, key: bytes) -> str:
-    """Return the type of a value, `NOTHING` where there is none."""
+    """Return a key's type name, or that of a missing key."""
     value = store.peek(key)
     return NOTHING if value is None else type_of(value).name
 
 
 class Lookouts:
-    """What this node has asked others. ``heard`` is called with a store, a key of it, and the type of what is there now."""
+    """This node's subscriptions to remote keys. ``on_ready`` is called with the store, the key and its current type."""
 
-    def __init__(self, server: ServerContext, clock: Any, heard: Callable[[StoreLike, bytes, str], None]) -> None:
+    def __init__(self, server: ServerContext, clock: Any, on_ready: Callable[[StoreLike, bytes, str], None]) -> None:
         self._server = server
         self._clock = clock
-        self._heard = heard
-        # By the store's name, the key, and the type that is waited for.
-        self._asked: dict[tuple[str, bytes, str], StoreLike] = {}
-        # The keys that were reported since, and that their primary keeps for this node's clients.
+        self._on_ready = on_ready
+        # Active subscriptions by store name, key and awaited type.
+        self._subscribed: dict[tuple[str, bytes, str], StoreLike] = {}
+        # Keys that were reported as ready, and that their primary reserves for this node's clients.
         self._reserved: set[tuple[str, bytes, str]] = set()
-        self._untold: dict[tuple[StoreLike, str], list[bytes]] = {}
+        self._unsent: dict[tuple[StoreLike, str], list[bytes]] = {}
         self._turn: Any = None
-        server.channels.came = self._came
+        server.channels.came = self._on_notified
 
     def ask(self, store: StoreLike, key: bytes, kind: str, *, again: bool = False) -> None:
-        """Have it said when a key has a value of a type; ``again`` where that was asked, and may be forgotten."""
+        """Request a notification when a key has a value of a type. ``again`` renews an existing subscription."""
         name = store.name, key, kind
-        if name in self._asked and not again:
+        if name in self._subscribed and not again:
             return
-        self._asked[name] = store
+        self._subscribed[name] = store
         self._reserved.discard(name)
         self._send_soon(store, key, kind)
 
     def _send_soon(self, store: StoreLike, key: bytes, kind: str) -> None:
-        self._untold.setdefault((store, kind), []).append(key)
+        self._unsent.setdefault((store, kind), []).append(key)
         if self._turn is None:
-            self._turn = self._clock.callLater(0, self._ask_all)
+            self._turn = self._clock.callLater(0, self._flush)
 
     def forget(self, store: StoreLike, key: bytes, kind: str) -> bool:
-        """Hear no more of a key; return whether that was asked."""
+        """Cancel a subscription and return whether it existed."""
         name = store.name, key, kind
         if name in self._reserved:
             self._reserved.remove(name)
             self._send_soon(store, key, NOTHING)
-        return self._asked.pop(name, None) is not None
+        return self._subscribed.pop(name, None) is not None
 
-    def _ask_all(self) -> None:
+    def _flush(self) -> None:
         self._turn = None
-        untold, self._untold = self._untold, {}
-        for (store, kind), keys in untold.items():
-            asking = Session(0, self._server.keyspace, self._server, store.now_ms)
-            asking.trust()
-            asking.store = store
-            for at in range(0, len(keys), BLOCKED_SLICE_COUNT):
-                some = keys[at : at + BLOCKED_SLICE_COUNT]
-                request, answered = [AWAIT.encode(), kind.encode(), *some], partial(self._answered, store, kind, some)
+        unsent, self._unsent = self._unsent, {}
+        for (store, kind), keys in unsent.items():
+            internal = Session(0, self._server.keyspace, self._server, store.now_ms)
+            internal.trust()
+            internal.store = store
+            for i in range(0, len(keys), BLOCKED_SLICE_COUNT):
+                batch = keys[i : i + BLOCKED_SLICE_COUNT]
+                request, on_reply = [AWAIT.encode(), kind.encode(), *batch], partial(self._on_reply, store, kind, batch)
                 if store.log is None or self._server.router is None:
-                    submit(asking, request, answered)
+                    submit(internal, request, on_reply)
                 else:
-                    self._server.router.ask_others(asking, await_, request, partial(_for_each, answered))
+                    self._server.router.ask_others(internal, await_, request, partial(_for_each, on_reply))
 
-    def _answered(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
+    def _on_reply(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
         if kind == NOTHING:
             return
         if reply.startswith(b"*"):
-            for key, answer in zip(keys, elements(reply), strict=True):
-                if answer == ONE:
-                    self._came(store.name, key, kind, kind)
-                elif answer == _MORE:
-                    self._heard(store, key, kind)
+            for key, status in zip(keys, elements(reply), strict=True):
+                if status == ONE:
+                    self._on_notified(store.name, key, kind, kind)
+                elif status == _MORE:
+                    self._on_ready(store, key, kind)
         else:
-            # Whoever looks again asks again.
+            # The next sweep subscribes again.
             for key in keys:
                 self.forget(store, key, kind)
 
-    def _came(self, name: str, key: bytes, kind: str, found: str) -> None:
-        store = self._asked.pop((name, key, kind), None)
+    def _on_notified(self, name: str, key: bytes, kind: str, found: str) -> None:
+        store = self._subscribed.pop((name, key, kind), None)
         if store is not None:
             if kind != LASTING:
                 self._reserved.add((name, key, kind))
-            self._heard(store, key, found)
+            self._on_ready(store, key, found)
         elif (
             kind != LASTING and (name, key, kind) not in self._reserved and (store := self._server.keyspace.named(name)) is not None
         ):
-            # The clients that waited have gone.
+            # The blocked clients are gone, so release the key.
             self._send_soon(store, key, NOTHING)
 
 
@@ -142,18 +142,19 @@ def _for_each(handle: Callable[[bytes], None], replies: list[bytes]) -> None:
     between_nodes=True,
 )
 def await_(session: Session, args: list[bytes]) -> bytes:
-    """Answer 1 for each key that has one, 2 where others will be told of more, else 0: ``type key [key …]``.
+    """Subscribe to keys: ``type key [key …]``.
 
-    The type ``none`` releases the keys: the sender's clients wait for them no more.
+    The reply per key is 1 if it has a value of the type, 2 if it has one and the subscription stays active, and otherwise 0. The
+    type ``none`` releases the keys, because the sender's clients no longer wait for them.
     """
     kind, store = args[1].decode(errors="replace"), session.store
     waiting = None if session.asker is None else session.server.waiting
     replies = []
     for key in args[2:]:
-        is_there = kind_of(store, key) == kind
+        has_data = kind_of(store, key) == kind
         if waiting is not None and kind == NOTHING:
             waiting.release(session.asker, store, key)
         elif waiting is not None:
-            waiting.watch(session.asker, store, key, kind, notified=is_there and kind != LASTING)
-        replies.append(ZERO if not is_there else _MORE if waiting is not None and kind == LASTING else ONE)
+            waiting.watch(session.asker, store, key, kind, notified=has_data and kind != LASTING)
+        replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == LASTING else ONE)
     return array(replies)

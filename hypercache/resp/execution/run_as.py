@@ -1,6 +1,6 @@
-"""What runs at another node with the rights of a client's user: scripts, whose commands nobody knows beforehand.
+"""Runs a forwarded script with the permissions of the client's user.
 
-All other commands are asked for their rights where the client is.
+A script's commands are not known in advance. All other commands are checked on the node that the client is connected to.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ _AS: Final = "hypercache.as"
 
 
 def as_user(session: Session, entry: Command, request: list[bytes]) -> list[bytes]:
-    """Return a request as another node is to run it for a session's client."""
+    """Wrap a restricted user's script request for forwarding. Other requests are returned unchanged."""
     account = session.account
     if account.rights is None or not entry.runs_script:
         return request
-    keys = [request[at] for at in key_places(entry, request)]
+    keys = [request[i] for i in key_places(entry, request)]
     return [_AS.encode(), account.name.encode(), account.user.shown(), b"%d" % len(keys), *keys, *request]
 
 
@@ -34,7 +34,7 @@ def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
 
 
 def own_request(request: list[bytes]) -> list[bytes]:
-    """Return a request as its client sent it."""
+    """Unwrap a forwarded request."""
     return request[4 + len(_keys_of(request)) :] if request[0] == _AS.encode() else request
 
 
@@ -49,7 +49,7 @@ def own_request(request: list[bytes]) -> list[bytes]:
     between_nodes=True,
 )
 def as_(session: Session, args: list[bytes]) -> bytes | None:
-    """Run a request: ``name rules numkeys key … command argument …``."""
+    """Run a request as a user: ``name rules numkeys key … command argument …``."""
     request = own_request(args)
     entry = session.server.table.resolve(request)
     if entry is None or not entry.runs_script or entry.name == _AS or not entry.accepts(len(request)):
@@ -66,14 +66,14 @@ def as_(session: Session, args: list[bytes]) -> bytes | None:
         return reply
 
     def begin(done: Callable[[bytes], None]) -> None:
-        start(answered(done))
+        start(restoring(done))
 
-    def answered(done: Callable[[bytes], None]) -> Callable[[bytes], None]:
-        def answer(reply: bytes) -> None:
+    def restoring(done: Callable[[bytes], None]) -> Callable[[bytes], None]:
+        def on_reply(reply: bytes) -> None:
             session.account = before
             done(reply)
 
-        return answer
+        return on_reply
 
     session.later = begin
     return None

@@ -1,4 +1,4 @@
-"""A command as of a moment: how a change that depends on the time is made again elsewhere."""
+"""Runs a command at a fixed time, so that a time-dependent change can be replayed on another node."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ _AT: Final = "hypercache.at"
 
 
 def read_time(session: Session) -> int:
-    """Return the time for TTLs and idle times in replies. A raft store has that of its last entry, which may be long ago."""
+    """Return the time for TTLs and idle times in replies. A Raft store's own clock is that of its last entry, which may be old."""
     return max(session.store.now_ms, session.keyspace.now_ms)
 
 
 def at_moment(session: Session, request: Sequence[bytes]) -> list[bytes]:
-    """Return what does the same as a request that runs now, whenever that runs."""
+    """Wrap a request so that it always runs with the store's current time."""
     return [_AT.encode(), b"%d" % session.store.now_ms, *request]
 
 
 @command(_AT, -3, "write", "Runs a command as of a moment, on a copy of one value.", group="server")
 def at(session: Session, args: list[bytes]) -> bytes | None:
-    """Run a command with another time: Unix milliseconds, then the command."""
+    """Run a command at a given time: ``unix-milliseconds command argument …``."""
     entry = session.server.table.resolve(args[2:])
     if entry is None or entry.touches_session:
         raise CommandError("ERR no such command on data")
@@ -40,5 +40,5 @@ def at(session: Session, args: list[bytes]) -> bytes | None:
         store.now_ms = now_ms
 
 
-# It is for logs and for copies of values alone: no table that clients reach has it.
+# Only for Raft logs and replicated deltas. The tables that clients use do not contain it.
 at.logged = True

@@ -1,6 +1,6 @@
-"""The scripts family: EVAL, EVALSHA, their forms for scripts that write nothing, and SCRIPT.
+"""EVAL, EVALSHA, their read-only variants, and SCRIPT.
 
-A script runs at the node that has its keys. Where that one does not know a digest, it asks the others for the text.
+A script runs on the node that owns its keys. If that node does not know a digest, it fetches the source from the other nodes.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
 
 def places_of_keys(request: Sequence[bytes]) -> Sequence[int]:
-    """Return where the keys of a call stand: ``name script numkeys key …``."""
+    """Return the key indexes of ``name script numkeys key …``."""
     count = int(request[2]) if len(request) > 2 and request[2].isdigit() else 0
     return range(3, 3 + count) if count <= len(request) - 3 else ()
 
 
 def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunction], Command]:
-    """Declare a command that calls a script, or a function; ``_ro`` for those that write nothing."""
+    """Declare a command that calls a script or function. A name that ends in ``_ro`` is read-only."""
     reads_only = name.endswith("_ro")
     return command(
         name,
@@ -53,7 +53,7 @@ def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunctio
 
 
 def count_of_keys(args: list[bytes], refusal: str = "value is not an integer or out of range") -> int:
-    """Return how many keys a call has. Raises CommandError where it says something else than there are."""
+    """Parse ``numkeys``. Raises CommandError if it is negative or exceeds the arguments."""
     count = parse_int(args[2], refusal)
     if count > len(args) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
@@ -63,7 +63,7 @@ def count_of_keys(args: list[bytes], refusal: str = "value is not an integer or 
 
 
 def for_nodes(function: CommandFunction) -> CommandFunction:
-    """Have a proxy, which runs no scripts, ask a node instead."""
+    """Decorator that makes a proxy, which runs no scripts, forward the command to a node."""
 
     @wraps(function)
     def run(session: Session, args: list[bytes]) -> bytes | None:
@@ -76,7 +76,7 @@ def for_nodes(function: CommandFunction) -> CommandFunction:
     return run
 
 
-# Evaluating
+# Evaluation
 
 
 def _evaluate(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
@@ -85,7 +85,7 @@ def _evaluate(session: Session, args: list[bytes], *, reads_only: bool) -> bytes
     return scripting.run(session, scripting.scripts.of(args[1]), args, reads_only=reads_only)
 
 
-def _evaluate_known(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
+def _evaluate_sha(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
     if len(args[1]) != _SHA_BYTES:
         raise CommandError(_NO_SCRIPT)
     count_of_keys(args)
@@ -99,9 +99,9 @@ def _evaluate_known(session: Session, args: list[bytes], *, reads_only: bool) ->
 
 
 def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) -> bool:
-    """Ask other nodes for scripts whose digests are unknown here.
+    """Fetch scripts with unknown digests from other nodes. Returns False if there are none.
 
-    ``request`` is the client's command. It is run again once they have answered. Returns False if there is nothing to ask for.
+    ``request`` is the client's command, which runs again after the nodes have responded.
     """
     if session.server.router is None:
         return False
@@ -121,7 +121,7 @@ def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) 
 
 
 def find_elsewhere(session: Session, digests: Sequence[bytes], then: Callable[[], None]) -> None:
-    """Ask the other nodes for scripts that are not here; ``then`` is called when they have answered."""
+    """Fetch missing scripts from the other nodes, then call ``then``."""
     router, scripts = session.server.router, session.server.scripting.scripts
     missing = [digest for digest in dict.fromkeys(digests) if scripts.get(digest) is None]
 
@@ -130,12 +130,12 @@ def find_elsewhere(session: Session, digests: Sequence[bytes], then: Callable[[]
             then()
             return
         digest = missing.pop()
-        router.ask_others(session, script_text, [_INTERNAL.encode(), b"text", digest], take)
+        router.ask_others(session, script_text, [_INTERNAL.encode(), b"text", digest], on_replies)
 
-    def take(replies: list[bytes]) -> None:
+    def on_replies(replies: list[bytes]) -> None:
         for reply in replies:
             if reply.startswith(b"$") and not reply.startswith(b"$-"):
-                # It was compiled there; here there may be no memory for it.
+                # It compiled on the other node, but this one may be out of script memory.
                 with suppress(CommandError):
                     scripts.of(text_of(reply))
                 break
@@ -157,16 +157,16 @@ def eval_ro(session: Session, args: list[bytes]) -> bytes | None:
 
 @runs_script("evalsha", "Executes a server-side Lua script by SHA1 digest.", _SINCE)
 def evalsha(session: Session, args: list[bytes]) -> bytes | None:
-    """Run a script that was loaded or evaluated before, by its digest."""
-    return _evaluate_known(session, args, reads_only=False)
+    """Run a cached script by its digest."""
+    return _evaluate_sha(session, args, reads_only=False)
 
 
 @runs_script("evalsha_ro", "Executes a read-only server-side Lua script by SHA1 digest.", "7.0.0")
 def evalsha_ro(session: Session, args: list[bytes]) -> bytes | None:
-    return _evaluate_known(session, args, reads_only=True)
+    return _evaluate_sha(session, args, reads_only=True)
 
 
-# What is known
+# Script cache
 
 
 _command = partial(command, group=_GROUP)
@@ -174,7 +174,7 @@ _command = partial(command, group=_GROUP)
 
 @_command(f"{_INTERNAL}|text", 3, _FLAGS, "Returns the text of a script, for another node.", between_nodes=True)
 def script_text(session: Session, args: list[bytes]) -> bytes:
-    """Answer the text of a script that is here, else nil."""
+    """Reply with the source of a cached script, or nil."""
     script = session.server.scripting.scripts.get(args[2])
     return bulk_or_nil(session.resp, None if script is None else script.text)
 
@@ -188,14 +188,14 @@ def script_forget(session: Session, args: list[bytes]) -> bytes:
 @_command("script|load", 3, _FLAGS, "Loads a server-side Lua script.", since=_SINCE)
 @for_nodes
 def load(session: Session, args: list[bytes]) -> bytes:
-    """Keep a script; answer its digest."""
+    """Cache a script and reply with its digest."""
     return bulk(session.server.scripting.scripts.of(args[2], stays=True).name)
 
 
 @_command("script|exists", -3, _FLAGS, "Determines whether scripts are known.", since=_SINCE)
 @for_nodes
 def exists(session: Session, args: list[bytes]) -> bytes | None:
-    """Answer for each digest whether there is such a script, here or at another node."""
+    """Reply for each digest whether any node has the script."""
     scripts, digests = session.server.scripting.scripts, args[2:]
 
     def found() -> bytes:
@@ -210,7 +210,7 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
 @_command("script|flush", -2, _FLAGS, "Removes all scripts, at all nodes.", since=_SINCE)
 @for_nodes
 def flush(session: Session, args: list[bytes]) -> bytes | None:
-    """Forget all scripts: ``FLUSH [ASYNC|SYNC]``."""
+    """Flush the script caches of all nodes: ``FLUSH [ASYNC|SYNC]``."""
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     session.server.scripting.scripts.flush()
@@ -223,30 +223,30 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
 
 @_command(f"{_INTERNAL}|kill", 3, f"{_FLAGS} allow_busy", "Ends what runs here, for another node.", between_nodes=True)
 def kill_here(session: Session, args: list[bytes]) -> bytes:
-    """End the ``script`` or ``function`` that runs here."""
+    """Kill the ``script`` or ``function`` that runs on this node."""
     session.server.scripting.kill(named=args[2] == b"script")
     return OK
 
 
 def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
-    """End the ``script`` or ``function`` that runs, here or at another node: who called it need not know where that is."""
+    """Kill the running ``script`` or ``function`` on whichever node it runs, since the client may not know."""
     router = session.server.router
     request = [_INTERNAL.encode(), b"kill", kind]
-    own = call(session, kill_here, request) or b""
-    if router is None or not own.startswith(_IDLE):
-        return own
+    local = call(session, kill_here, request) or b""
+    if router is None or not local.startswith(_IDLE):
+        return local
 
-    def answered(done: Callable[[bytes], None], replies: list[bytes]) -> None:
-        done(next((reply for reply in replies if not reply.startswith((_IDLE, b"-CLUSTERDOWN"))), own))
+    def on_replies(done: Callable[[bytes], None], replies: list[bytes]) -> None:
+        done(next((reply for reply in replies if not reply.startswith((_IDLE, b"-CLUSTERDOWN"))), local))
 
-    session.later = lambda done: router.ask_others(session, kill_here, request, partial(answered, done))
+    session.later = lambda done: router.ask_others(session, kill_here, request, partial(on_replies, done))
     return None
 
 
 @_command("script|kill", 2, f"{_FLAGS} allow_busy", "Ends the script that runs.", since=_SINCE)
 @for_nodes
 def kill(session: Session, args: list[bytes]) -> bytes | None:
-    """End the script that runs, if it has written nothing."""
+    """Kill the running script, unless it has written."""
     return kill_anywhere(session, b"script")
 
 
@@ -262,7 +262,7 @@ script_between = container(
 
 @_command("script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0")
 def debug(session: Session, args: list[bytes]) -> bytes:
-    """Take NO: there is no debugger."""
+    """Accept only NO, because there is no debugger."""
     if args[2].upper() not in (b"YES", b"SYNC", b"NO"):
         raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
     if args[2].upper() != b"NO":

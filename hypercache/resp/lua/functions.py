@@ -1,7 +1,6 @@
-"""The functions family: FUNCTION and its subcommands, FCALL, FCALL_RO.
+"""FUNCTION, FCALL and FCALL_RO.
 
-The libraries are part of what all members agree on. Each node runs a library's text when one of its functions is
-first called there.
+Libraries are replicated through Raft. Each node loads a library when one of its functions is first called there.
 """
 
 from __future__ import annotations
@@ -40,8 +39,8 @@ def _libraries(session: Session) -> Libraries:
     return libraries
 
 
-def read_library(session: Session, code: bytes, others: Callable[[str], str]) -> Library:
-    """Return the library of a text. ``others`` says why a name is not allowed, if so. Raises CommandError if it is invalid."""
+def read_library(session: Session, code: bytes, check_name: Callable[[str], str]) -> Library:
+    """Load a library from source. ``check_name`` returns an error text or "". Raises CommandError if the library is invalid."""
     if not code.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
     header = read_header(code)
@@ -60,7 +59,7 @@ def read_library(session: Session, code: bytes, others: Callable[[str], str]) ->
         raise CommandError(_NAMES)
     if header.engine.lower() != "lua":
         raise CommandError(f"ERR Engine '{header.engine}' not found")
-    refusal = others(name)
+    refusal = check_name(name)
     if refusal:
         raise CommandError(refusal)
     functions = session.server.scripting.functions.load(name, code)
@@ -76,7 +75,7 @@ _changes_libraries = partial(_command, belongs="scripting write", wants=lambda r
 @_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.")
 @for_nodes
 def load(session: Session, args: list[bytes]) -> None:
-    """Make a library: ``LOAD [REPLACE] code``."""
+    """Create a library: ``LOAD [REPLACE] code``."""
     libraries = _libraries(session)
     replace = False
     for option in args[2:-1]:
@@ -85,13 +84,13 @@ def load(session: Session, args: list[bytes]) -> None:
         replace = True
     before = libraries.all()
 
-    def others(name: str) -> str:
+    def check_name(name: str) -> str:
         return f"ERR Library '{name}' already exists" if name in before and not (replace or session.clustered) else ""
 
-    library = read_library(session, args[-1], others)
-    twin = twin_of([*(each for name, each in before.items() if name != library.name), library])
-    if twin:
-        raise CommandError(f"ERR Function {twin} already exists")
+    library = read_library(session, args[-1], check_name)
+    duplicate = twin_of([*(each for name, each in before.items() if name != library.name), library])
+    if duplicate:
+        raise CommandError(f"ERR Function {duplicate} already exists")
 
     def start(done: Callable[[bytes], None]) -> None:
         loaded = text(library.name)
@@ -130,7 +129,7 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
 @_command("function|list", -2, _FLAGS, "Returns information about all libraries.")
 @for_nodes
 def list_(session: Session, args: list[bytes]) -> bytes:
-    """Answer what libraries there are: ``LIST [LIBRARYNAME pattern] [WITHCODE]``."""
+    """List libraries: ``LIST [LIBRARYNAME pattern] [WITHCODE]``."""
     with_code, pattern = False, None
     options = iter(args[2:])
     for option in options:
@@ -146,25 +145,25 @@ def list_(session: Session, args: list[bytes]) -> bytes:
     libraries = _libraries(session).all().values()
     return array(
         [
-            _shown(session.resp, library, with_code=with_code)
+            _library_reply(session.resp, library, with_code=with_code)
             for library in libraries
             if matches is None or matches.matches(library.name.lower().encode())
         ]
     )
 
 
-def _shown(resp: int, library: Library, *, with_code: bool) -> bytes:
+def _library_reply(resp: int, library: Library, *, with_code: bool) -> bytes:
     fields: dict[str, str | bytes] = {
         "library_name": library.name,
         "engine": "LUA",
-        "functions": array([_shown_function(resp, function) for function in library.functions]),
+        "functions": array([_function_reply(resp, function) for function in library.functions]),
     }
     if with_code:
         fields["library_code"] = bulk(library.code)
     return described(resp, fields)
 
 
-def _shown_function(resp: int, function: LibraryFunction) -> bytes:
+def _function_reply(resp: int, function: LibraryFunction) -> bytes:
     return described(
         resp,
         {
@@ -178,14 +177,14 @@ def _shown_function(resp: int, function: LibraryFunction) -> bytes:
 @_command("function|kill", 2, _WHILE_BUSY, "Ends the function that runs.")
 @for_nodes
 def kill(session: Session, args: list[bytes]) -> bytes | None:
-    """End the function that runs, if it has written nothing."""
+    """Kill the running function, unless it has written."""
     return kill_anywhere(session, b"function")
 
 
 @_command("function|stats", 2, _WHILE_BUSY, "Describes the function that runs.")
 @for_nodes
 def stats(session: Session, args: list[bytes]) -> bytes:
-    """Answer what runs, and how many libraries and functions there are."""
+    """Reply with the running function and the numbers of libraries and functions."""
     scripting, resp = session.server.scripting, session.resp
     run, running = scripting.running, nil(session.resp)
     if run is not None:
@@ -199,7 +198,7 @@ def stats(session: Session, args: list[bytes]) -> bytes:
     return described(resp, {"running_script": running, "engines": described(resp, {"LUA": engine})})
 
 
-# Calling
+# Calls
 
 
 def _call(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
@@ -235,7 +234,7 @@ def dump(session: Session, args: list[bytes]) -> bytes:
 @_changes_libraries("function|restore", -3, f"{_FLAGS} denyoom", "Restores libraries from a dump.")
 @for_nodes
 def restore(session: Session, args: list[bytes]) -> None:
-    """Take the libraries of a dump: ``RESTORE dump [FLUSH|APPEND|REPLACE]``."""
+    """Restore libraries from a dump: ``RESTORE dump [FLUSH|APPEND|REPLACE]``."""
     if len(args) > 4:
         raise CommandError("ERR unknown subcommand or wrong number of arguments for 'restore'. Try FUNCTION HELP.")
     policy = args[3].upper() if len(args) == 4 else b"APPEND"
@@ -245,18 +244,18 @@ def restore(session: Session, args: list[bytes]) -> None:
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     libraries = _libraries(session)
     try:
-        texts = restore_libraries(args[2])
-    except MalformedMessageError as fault:
-        raise CommandError(f"ERR {fault}") from None
+        sources = restore_libraries(args[2])
+    except MalformedMessageError as error:
+        raise CommandError(f"ERR {error}") from None
     kept = {} if policy == b"FLUSH" else dict(libraries.all())
-    found = [read_library(session, each, lambda _: "") for each in texts]
+    found = [read_library(session, each, lambda _: "") for each in sources]
     for library in found:
         if library.name in kept and policy != b"REPLACE" and not session.clustered:
             raise CommandError(f"ERR Library {library.name} already exists")
         kept.pop(library.name, None)
-    twin = twin_of([*kept.values(), *found])
-    if twin:
-        raise CommandError(f"ERR Function {twin} already exists")
+    duplicate = twin_of([*kept.values(), *found])
+    if duplicate:
+        raise CommandError(f"ERR Function {duplicate} already exists")
     session.later = partial(
         libraries.change, add=found, clear=policy == b"FLUSH", replace=policy == b"REPLACE", of_all=session.clustered
     )

@@ -1,7 +1,7 @@
-"""Scripts on stores that a log changes: it must not hold what depends on the node that runs it.
+"""Optimistic execution of scripts on Raft stores, whose log must contain only deterministic commands.
 
-So a script runs at the node that was asked, on copies of what it changes. What it has written goes into the log as one batch, which
-depends on every key that it has looked at: if one has changed by then, the script runs again.
+The script runs on the node that received it, on copies of the keys that it changes. Its writes enter the log as one batch that is
+conditional on every key it accessed. If one of these has changed by then, the script runs again.
 """
 
 from __future__ import annotations
@@ -31,33 +31,33 @@ if TYPE_CHECKING:
     Done = Callable[[bytes], None]
     Work = Callable[[Session], bytes]
 
-_CHANGING: Final = "TRYAGAIN the keys of the script change all the time"
+_TOO_MANY_CONFLICTS: Final = "TRYAGAIN the keys of the script change all the time"
 _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this store: call it before the first write"
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
 
 
 class Draft:
-    """What commands would make of a store. The store itself stays as it is."""
+    """Copy-on-write overlay that records commands' effects without changing the store."""
 
     def __init__(self, base: StoreLike, watched: Iterable[bytes], now_ms: int) -> None:
         self._base = base
         self._changed = base.blank(now_ms)
         self._copied: set[bytes] = set()
-        self.marks = {key: base.content_mark(key) for key in watched}  # by key, what it was like when it was looked at first
-        self.writes: list[list[bytes]] = []  # what is to be done to the store
-        self.fault: bytes | None = None  # the error line with which the draft was discarded
+        self.marks = {key: base.content_mark(key) for key in watched}  # content mark of each key at its first access
+        self.writes: list[list[bytes]] = []  # the commands to commit
+        self.fault: bytes | None = None  # error text if the draft was discarded
 
     @property
     def is_current(self) -> bool:
-        """Whether all that was looked at is still the same."""
+        """Whether all accessed keys are unchanged."""
         return all(self._base.content_mark(key) == mark for key, mark in self.marks.items())
 
     def call(self, session: Session, entry: Command, request: list[bytes]) -> bytes | None:
-        """Run a command, on copies of the keys that are changed."""
+        """Run a command, using copies of the keys that are written."""
         if entry.runs_script:
             session.store = self._base
             return call(session, entry, request)
-        keys = [request[at] for at in key_places(entry, request)]
+        keys = [request[i] for i in key_places(entry, request)]
         for key in keys:
             if key not in self.marks:
                 self.marks[key] = self._base.content_mark(key)
@@ -70,7 +70,7 @@ class Draft:
                 return error((_NOT_LOGGED if writes else _ALL_KEYS).format(entry.name))
             session.store = self._base
         elif writes or not self._copied.isdisjoint(keys):
-            if (writes and not entry.logged) or _reaches_further(entry, request):
+            if (writes and not entry.logged) or _uses_undeclared_keys(entry, request):
                 return error(_NOT_LOGGED.format(entry.name))
             self._copy(keys)
             session.store = self._changed
@@ -79,7 +79,7 @@ class Draft:
         self._changed.dirty = {}
         reply = call(session, entry, request)
         if self._changed.dirty and reply is not None:
-            self.writes.append(_settled(session, entry, request, reply))
+            self.writes.append(_make_deterministic(session, entry, request, reply))
         return reply
 
     def _copy(self, keys: Iterable[bytes]) -> None:
@@ -91,21 +91,21 @@ class Draft:
                     self._changed.put(key, type_of(value).copy(value), self._base.deadline(key) or 0)
 
 
-def _reaches_further(entry: Command, request: list[bytes]) -> bool:
+def _uses_undeclared_keys(entry: Command, request: list[bytes]) -> bool:
     """Return True if a command uses keys that it does not name, or another store."""
     if entry.name == "copy":
         return b"DB" in map(bytes.upper, request[3:])
     return entry.name in ("move", "swapdb") or (entry.reaches is not None and bool(entry.reaches(request)))
 
 
-def _settled(session: Session, entry: Command, request: list[bytes], reply: bytes) -> list[bytes]:
-    """Return a write without what it leaves to luck, or to the time."""
+def _make_deterministic(session: Session, entry: Command, request: list[bytes], reply: bytes) -> list[bytes]:
+    """Rewrite a write so that it does not depend on random numbers or the clock."""
     if entry.name == "spop":
         members = [text_of(each) for each in elements(reply)] if len(request) > 2 else [text_of(reply)]
         return [b"SREM", request[1], *members]
     if entry.name == "xadd":
-        _, _, at = xadd_options(request)
-        return [*request[:at], text_of(reply), *request[at + 1 :]]
+        _, _, i = xadd_options(request)
+        return [*request[:i], text_of(reply), *request[i + 1 :]]
     if entry.name in ("xclaim", "xautoclaim"):
         # More entries may be idle for long enough when the log applies it.
         return at_moment(session, request)
@@ -113,21 +113,21 @@ def _settled(session: Session, entry: Command, request: list[bytes], reply: byte
 
 
 class Turns:
-    """Who is about to change which keys: others that want one of them wait, in their order."""
+    """Per-key FIFO locks, which serialize scripts that use the same keys."""
 
     def __init__(self) -> None:
-        self._queues: dict[Any, deque[_Turn]] = {}
+        self._queues: dict[Any, deque[_Ticket]] = {}
 
     def take(self, keys: Iterable[Any], begin: Callable[[Callable[[], None]], None]) -> None:
-        """Call ``begin`` when it is one's turn for all keys, perhaps at once, with what is to be called at the end."""
-        turn = _Turn(begin)
-        taken = set(keys)
-        for key in taken:
+        """Call ``begin`` with a release function once all keys are acquired, possibly immediately."""
+        ticket = _Ticket(begin)
+        acquired = set(keys)
+        for key in acquired:
             queue = self._queues.setdefault(key, deque())
-            turn.behind += bool(queue)
-            queue.append(turn)
-        turn.end = partial(self._end, taken)
-        turn.begin_if_due()
+            ticket.behind += bool(queue)
+            queue.append(ticket)
+        ticket.end = partial(self._end, acquired)
+        ticket.begin_if_due()
 
     def _end(self, keys: set[Any]) -> None:
         due = []
@@ -139,11 +139,11 @@ class Turns:
                 due.append(queue[0])
             else:
                 del self._queues[key]
-        for turn in dict.fromkeys(due):
-            turn.begin_if_due()
+        for ticket in dict.fromkeys(due):
+            ticket.begin_if_due()
 
 
-class _Turn:
+class _Ticket:
     __slots__ = ("_begin", "behind", "end")
 
     def __init__(self, begin: Callable[[Callable[[], None]], None]) -> None:
@@ -157,7 +157,7 @@ class _Turn:
 
 
 class Attempts:
-    """Runs work on a logged store until nothing has come in between. The reply is nil if a ``watched`` key has changed."""
+    """Retries work on a Raft store until it commits without conflict. The reply is nil if a ``watched`` key has changed."""
 
     def __init__(self, session: Session, watched: Mapping[bytes, bytes], work: Work, done: Done) -> None:
         self._session = session
@@ -165,10 +165,10 @@ class Attempts:
         self._watched = watched
         self._work = work
         self._done = done
-        self._left = SCRIPT_ATTEMPTS_MAX_COUNT
+        self._attempts_left = SCRIPT_ATTEMPTS_MAX_COUNT
 
     def start(self, keys: Iterable[bytes]) -> None:
-        """Begin when nobody else here is about to change one of these keys."""
+        """Start once no other local script holds any of these keys."""
         done = self._done
 
         def begin(end: Callable[[], None]) -> None:
@@ -177,47 +177,47 @@ class Attempts:
                 done(reply)
 
             self._done = ended
-            self._again()
+            self._attempt()
 
         self._session.server.scripting.turns.take([(self._store, key) for key in keys], begin)
 
-    def _again(self) -> None:
+    def _attempt(self) -> None:
         log = self._store.log
-        if not self._left or log is None:
-            self._done(error(_CHANGING))
+        if not self._attempts_left or log is None:
+            self._done(error(_TOO_MANY_CONFLICTS))
             return
-        self._left -= 1
+        self._attempts_left -= 1
         log.read(self._read)
 
-    def _read(self, fault: str | None) -> None:
-        """Run: what this node has of the store may be read."""
-        if fault is not None:
-            self._done(error(fault))
+    def _read(self, failure: str | None) -> None:
+        """Run the work now that the local copy of the store is up to date."""
+        if failure is not None:
+            self._done(error(failure))
             return
         session = self._session
         if have_changed(self._store, self._watched):
             self._done(null_array(session.resp))
             return
         draft = Draft(self._store, self._watched, session.keyspace.now_ms)
-        own = Session(0, session.keyspace, session.server, session.last_ms)
-        own.store, own.resp, own.draft, own.last_ms = self._store, session.resp, draft, session.last_ms
-        own.account, own.authenticated, own.address = session.account, True, session.address
-        own.tracking = session.tracking
-        session.server.aside.answer(own, lambda: self._work(own), partial(self._ran, draft))
+        internal = Session(0, session.keyspace, session.server, session.last_ms)
+        internal.store, internal.resp, internal.draft, internal.last_ms = self._store, session.resp, draft, session.last_ms
+        internal.account, internal.authenticated, internal.address = session.account, True, session.address
+        internal.tracking = session.tracking
+        session.server.aside.answer(internal, lambda: self._work(internal), partial(self._on_result, draft))
 
-    def _ran(self, draft: Draft, reply: bytes) -> None:
+    def _on_result(self, draft: Draft, reply: bytes) -> None:
         if draft.fault is not None:
             self._done(error(draft.fault.decode()))
         elif draft.writes:
-            submit(self._session, batch_request(draft.marks, (), draft.writes), partial(self._written, reply))
+            submit(self._session, batch_request(draft.marks, (), draft.writes), partial(self._on_committed, reply))
         elif draft.is_current:
             self._done(reply)
         else:
-            self._again()
+            self._attempt()
 
-    def _written(self, reply: bytes, outcome: bytes) -> None:
+    def _on_committed(self, reply: bytes, outcome: bytes) -> None:
         if outcome == null_array(self._session.resp):
-            self._again()
+            self._attempt()
         elif outcome.startswith(b"-"):
             self._done(outcome)
         else:

@@ -1,6 +1,6 @@
-"""Scripts that run at this node, and what they may do.
+"""Runs scripts on this node and checks the commands that they call.
 
-A script's commands act directly on the store, one after the other, with nothing of others in between.
+A script's commands act directly on the store, and no other command runs between them.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from hypercache.scripting.runtime import Runtime
 
 Answer = int | bytes | bool | None | tuple[bytes, bytes]
-"""What `hypercache.scripting.runtime.Host.invoke` returns."""
+"""The result type of `hypercache.scripting.runtime.Host.invoke`."""
 
 _NOT_ALLOWED: Final = "This Redis command is not allowed from script"
-_NO_TEXTS: Final = b"Lua redis lib command arguments must be strings or integers"
+_BAD_ARGUMENT_TYPE: Final = b"Lua redis lib command arguments must be strings or integers"
 _NO_ARGUMENTS: Final = b"Please specify at least one argument for this redis lib call"
 _OTHER_STORE: Final = b"SELECT is not allowed from script where keys have a slot, or the store a level"
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
@@ -45,68 +45,68 @@ _TOO_LONG: Final = b"the reply is too long for the memory that the script has le
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
 _DOLLAR, _COLON, _MINUS = b"$:-"
 _LONG_BYTES: Final = 1 * MIB
-_WHOLE_MAX: Final = 10**17
-"""From here on a number has more digits than Redis writes of one."""
+_INTEGER_MAX: Final = 10**17
+"""From this value on, an integer has more digits than Redis' ``%.17g`` format prints."""
 
 
 class Run(msgspec.Struct, eq=False):
-    """A script that runs."""
+    """State of the running script."""
 
     script: Script
-    caller: Session  # the session that called it: its user's rights are those of the script
-    request: list[bytes]  # the command that called it
-    since: float  # when it began, by the clock
+    caller: Session  # the calling session, whose permissions apply
+    request: list[bytes]  # the calling command
+    since: float  # start time in seconds
     store: StoreLike
-    owned: Sequence[int] | None  # 1 for each slot whose keys it may use; None for all
-    keys: frozenset[bytes]  # those that were checked before it began
-    slot: int  # that of its keys; -1 while it has none
-    # Whether the keys that it is given are fetched for it, or its reply waits for copies of them: then it has no others.
+    owned: Sequence[int] | None  # mask of the slots that it may access; None for all
+    keys: frozenset[bytes]  # the declared keys, checked before the start
+    slot: int  # the slot of its keys; -1 until it has one
+    # Whether it may use only its declared keys, because they are fetched in advance or the reply waits for their replication.
     waits: bool
     reads_only: bool
-    is_full: bool  # whether there was no room in the store when it began
-    draft: Draft | None = None  # what its commands run on instead of the store; None for nothing
+    is_full: bool  # whether the store was out of memory at the start
+    draft: Draft | None = None  # the overlay that receives its writes on a Raft store
     wrote: bool = False
     read: bool = False
-    fault: bytes | None = None  # the line of the error with which it must end; None while it may go on
+    fault: bytes | None = None  # error text that aborts the script, once set
 
 
 class Scripting:
-    """Runs scripts, and is what they can ask for (`hypercache.scripting.runtime.Host`)."""
+    """Runs scripts and implements their host interface (`hypercache.scripting.runtime.Host`)."""
 
     def __init__(self, server: ServerContext) -> None:
         self._server = server
         self._session: Session | None = None
         self._run: Run | None = None
-        # When the library that is being loaded must be ended.
+        # Deadline of the library that is being loaded.
         self._loading_until = 0.0
         self.scripts = Scripts(self._world)
         self.functions = Functions(self._world, self._begin_loading)
-        self.turns = Turns()  # whose script is about to change which keys, on stores that a log changes
-        self.busy_after = BUSY_SECONDS  # how long one runs until others are told that the node is busy, in seconds; 0 for ever
-        self.runs_all = False  # whether scripts may run commands that are none for them (DEBUG SET-DISABLE-DENY-SCRIPTS)
-        self.warn: Callable[[str], None] = lambda _: None  # logs a warning of the node's own
+        self.turns = Turns()  # key locks for scripts on Raft stores
+        self.busy_after = BUSY_SECONDS  # seconds until other clients get BUSY errors; 0 for never
+        self.runs_all = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
+        self.warn: Callable[[str], None] = lambda _: None  # logs a warning from the node itself
         self._warned = False
         self.seconds: Callable[[], float] = lambda: 0.0
-        self.write_log: Callable[[int, str], None] = lambda *_: None  # logs what scripts say, 0 for debug to 3 for a warning
+        self.write_log: Callable[[int, str], None] = lambda *_: None  # logs for scripts; levels 0 (debug) to 3 (warning)
 
     def _world(self) -> Runtime:
-        # Whoever runs no scripts need not load Lua.
+        # Imported lazily, so that a node without scripts does not load Lua.
         from hypercache.scripting.runtime import Runtime
 
         server = self._server
-        world = Runtime(self, version=server.redis_version, seed=server.rng.getrandbits(48), memory=SCRIPT_MEMORY_BYTES)
-        if world.slow_reason and not self._warned:
+        runtime = Runtime(self, version=server.redis_version, seed=server.rng.getrandbits(48), memory=SCRIPT_MEMORY_BYTES)
+        if runtime.slow_reason and not self._warned:
             self._warned = True
-            self.warn(f"scripts run many times slower than they could: {world.slow_reason}")
-        if world.stage is not None and server.core is not None:
+            self.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")
+        if runtime.stage is not None and server.core is not None:
             from hypercache.resp.execution.engine_factory import engine_for
 
-            world.stage.serve(engine_for(self._own_session(), server.table, RequestParser()))
+            runtime.stage.serve(engine_for(self._script_session(), server.table, RequestParser()))
             server.core.play((*self.scripts.finders, self._find_function))
-        return world
+        return runtime
 
-    def _own_session(self) -> Session:
-        """Return that of the scripts' commands."""
+    def _script_session(self) -> Session:
+        """Return the internal session in which scripts' commands run."""
         if self._session is None:
             self._session = Session(0, self._server.keyspace, self._server, 0)
             self._session.trust()
@@ -118,19 +118,19 @@ class Scripting:
         try:
             return None if libraries is None else self.functions.get(name, libraries.all())
         except CommandError:
-            # Whoever calls it hears why.
+            # The Python path reports the error.
             return None
 
     def _begin_loading(self) -> None:
         self._loading_until = self.seconds() + LIBRARY_LOAD_SECONDS
 
-    # Running
+    # Execution
 
     def run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> bytes | None:
-        """Run a script. If it takes long, the loop goes on meanwhile.
+        """Run a script. A long script yields to the event loop.
 
-        ``request`` is ``name script numkeys key … argument …`` with a checked number. Returns None if the reply comes by
-        `Session.later`. Raises CommandError if the script may not run.
+        ``request`` is ``name script numkeys key … argument …`` with a validated ``numkeys``. Returns None if the reply is deferred
+        through `Session.later`. Raises CommandError if the script may not run.
         """
         if session.store.log is not None and session.draft is None:
 
@@ -148,7 +148,7 @@ class Scripting:
 
             session.later = draft
             return None
-        run = self._begun(session, script, request, reads_only=reads_only)
+        run = self._start_run(session, script, request, reads_only=reads_only)
         return self._server.aside.run(session, lambda: self._perform(session, run))
 
     def attempt(
@@ -164,41 +164,41 @@ class Scripting:
 
     @property
     def running(self) -> Run | None:
-        """The script that runs; None for none."""
+        """The running script, or None."""
         core = self._server.core
         stage = None if self._run is not None or core is None else core.stage
         if stage is not None:
             begun = stage.begun()
             if begun is not None:
                 script, session, request, reads_only, wrote = begun
-                self._run = self._run_of(session, script, request, self._owned(session), reads_only=reads_only, is_full=False)
+                self._run = self._new_run(session, script, request, self._owned(session), reads_only=reads_only, is_full=False)
                 self._run.wrote = wrote
                 stage.follow(self._run)
         return self._run
 
     def ended(self) -> bool:
-        """Take note that a script has ended that the compiled core ran; say whether its reply is waited for by now."""
+        """Handle the end of a script that the compiled core ran. Return True if it was suspended, so its reply is deferred."""
         self._run = None
-        self._own_session().resp = 2
+        self._script_session().resp = 2
         return self._server.aside.away
 
     def _perform(self, session: Session, run: Run) -> bytes:
-        own = self._own_session()
-        before = own.store
-        own.store, own.resp, own.last_ms = session.store, 2, session.last_ms
+        internal = self._script_session()
+        before = internal.store
+        internal.store, internal.resp, internal.last_ms = session.store, 2, session.last_ms
         script, request = run.script, run.request
         self._run = run
         try:
-            answer = script.world.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
+            result = script.world.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
         finally:
             self._run = None
-            own.store, own.resp = before, 2
+            internal.store, internal.resp = before, 2
             if run.read and session.tracking is not None:
                 session.tracking.reads(session.store, request[3 : 3 + int(request[2])])
-        reply: bytes = answer[0] if type(answer) is tuple else answer
+        reply: bytes = result[0] if type(result) is tuple else result
         return reply
 
-    def _begun(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> Run:
+    def _start_run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> Run:
         flags, store, keyspace = script.flags, session.store, session.keyspace
         owned = self._owned(session)
         is_full = bool(store.maxmemory or keyspace.maxmemory) and not keyspace.make_room(store)
@@ -211,13 +211,13 @@ class Scripting:
                 raise CommandError("OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'")
         reads_only = reads_only or bool(flags & ScriptFlag.NO_WRITES)
         is_full = is_full and not flags & ScriptFlag.ALLOW_OOM
-        return self._run_of(session, script, request, owned, reads_only=reads_only, is_full=is_full)
+        return self._new_run(session, script, request, owned, reads_only=reads_only, is_full=is_full)
 
     def _owned(self, session: Session) -> Sequence[int] | None:
         router = self._server.router
         return None if router is None or session.draft is not None else router.owned(session.store)
 
-    def _run_of(
+    def _new_run(
         self,
         session: Session,
         script: Script,
@@ -243,21 +243,21 @@ class Scripting:
             session.draft,
         )
 
-    # What others hear of it
+    # BUSY and KILL
 
     @property
     def is_busy(self) -> bool:
-        """Whether a script runs for so long that others are told of it."""
+        """Whether the running script has exceeded the busy threshold."""
         run = self.running
         return run is not None and 0 < self.busy_after <= self.seconds() - run.since
 
     @property
     def busy_line(self) -> str:
-        """The error line that they get."""
+        """The BUSY error text."""
         return _BUSY.format("SCRIPT" if self.running is None or self.running.script.named else "FUNCTION")
 
     def kill(self, *, named: bool) -> None:
-        """End the running script, or the function if not ``named``. Raises CommandError if none runs or it has written."""
+        """Kill the running script, or function if not ``named``. Raises CommandError if none runs or it has written."""
         run = self.running
         if run is None:
             raise CommandError("NOTBUSY No scripts in execution right now.")
@@ -271,9 +271,9 @@ class Scripting:
         run.fault = _KILLED
 
     def stop(self) -> bool:
-        """End the running script if that leaves nothing half done; return whether it will end.
+        """Abort the running script if that leaves no partial writes. Return True if it will end.
 
-        That is so if it runs on a draft, or if it has not written and is not part of a transaction.
+        That is the case if it runs on a draft, or if it has not written and is not part of a transaction.
         """
         run, entry = self.running, self._server.aside.entry
         if run is None:
@@ -284,21 +284,21 @@ class Scripting:
             run.fault = _STOPPED
         return run.fault is not None
 
-    # What scripts ask for
+    # Host interface
 
     def invoke(self, *arguments: Any) -> Answer:
-        """Run a command for the script that runs."""
+        """Run a command for the running script (``redis.call``)."""
         run, session, server = self.running, self._session, self._server
         if run is None or session is None:
             return b"redis.call/pcall can only be called inside a script invocation", b"refused"
         try:
-            request = [each if type(each) is bytes else _text(each) for each in arguments]
+            request = [each if type(each) is bytes else _format_number(each) for each in arguments]
         except TypeError:
-            return _NO_TEXTS, b"refused"
+            return _BAD_ARGUMENT_TYPE, b"refused"
         if not request:
             return _NO_ARGUMENTS, b"refused"
         entry = server.table.resolve(request)
-        refusal = self._refusal(run, entry, request)
+        refusal = self._check_command(run, entry, request)
         if refusal or entry is None:
             line = refusal.removeprefix("-")
             server.count_error_in_script(None, f"-{line if line.partition(' ')[0].isupper() else f'ERR {line}'}".encode())
@@ -313,7 +313,7 @@ class Scripting:
                 return _OTHER_STORE, b"refused"
             reply = run.draft.call(session, entry, request)
         elif entry.everywhere and run.owned is not None:
-            reply = _of_own_slots(session, entry, request)
+            reply = _run_on_own_slots(session, entry, request)
         else:
             reply = call(session, entry, request)
             if entry.touches_session and not self._may_use(run, session):
@@ -334,7 +334,7 @@ class Scripting:
         return reply, b"reply"
 
     def _may_use(self, run: Run, session: Session) -> bool:
-        """Say whether a script may go on with its store; where not, it is back in the one before."""
+        """Return True if the script may use the store that it selected. Otherwise switch back to the previous one."""
         if session.store is not run.store:
             if run.owned is not None or not all(map(_is_plain, (run.store, session.store))):
                 session.store = run.store
@@ -342,8 +342,8 @@ class Scripting:
             run.store = session.store
         return True
 
-    def _refusal(self, run: Run, entry: Command | None, request: list[bytes]) -> str:
-        """Return why a command may not run, empty where it may."""
+    def _check_command(self, run: Run, entry: Command | None, request: list[bytes]) -> str:
+        """Return the error text if the script may not run a command, otherwise ""."""
         if entry is None:
             return "Unknown Redis command called from script"
         if not entry.accepts(len(request)):
@@ -355,7 +355,7 @@ class Scripting:
         if denial is not None:
             self._server.users.denials.add(run.caller, denial.reason, denial.name, context="lua")
             return denial.line_in_script()
-        # Others answer at once what they do where nothing comes.
+        # Other blocking commands return their timeout reply immediately.
         if entry.blocks is not None and entry.blocks.shared and entry.blocks.seconds(request) is not None:
             return f"{entry.name} command is not allowed with BLOCK option from scripts"
         writes = "write" in entry.flags
@@ -365,18 +365,18 @@ class Scripting:
             return "-" + OUT_OF_MEMORY
         run.wrote = run.wrote or writes
         run.read = run.read or "readonly" in entry.flags
-        return "" if run.owned is None and not run.waits else self._misplaced(run, run.owned, entry, request)
+        return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
 
-    def _misplaced(self, run: Run, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
-        """Return why a command's keys are out of a script's reach, empty where they are not."""
-        for at in key_places(entry, request):
-            if request[at] in run.keys:
+    def _check_keys(self, run: Run, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
+        """Return the error text if the script may not access a command's keys, otherwise ""."""
+        for i in key_places(entry, request):
+            if request[i] in run.keys:
                 continue
             if run.waits:
                 return "Script attempted to access a key that it was not given, which it may not on this store"
             if owned is None:
                 continue
-            slot = slot_of(request[at])
+            slot = slot_of(request[i])
             if not owned[slot]:
                 return "Script attempted to access a non local key in a cluster node"
             if run.script.flags & (ScriptFlag.PLAIN | ScriptFlag.ALLOW_CROSS_SLOT_KEYS):
@@ -387,11 +387,11 @@ class Scripting:
         return ""
 
     def allows(self, *arguments: Any) -> Any:
-        """Say whether the client may run a command."""
+        """Check whether the client's user may run a command (``redis.acl_check_cmd``)."""
         try:
-            request = [each if type(each) is bytes else _text(each) for each in arguments]
+            request = [each if type(each) is bytes else _format_number(each) for each in arguments]
         except TypeError:
-            return None, _NO_TEXTS
+            return None, _BAD_ARGUMENT_TYPE
         if not request:
             return None, _NO_ARGUMENTS
         entry = self._server.table.resolve(request)
@@ -401,7 +401,7 @@ class Scripting:
         return rights is None or rights.denial(entry, request) is None
 
     def interrupt(self) -> bytes | None:
-        """Return the error with which what runs must end; None while it may go on."""
+        """Return the error that must abort the running code, or None."""
         run = self.running
         if run is not None:
             self._server.aside.look()
@@ -409,16 +409,16 @@ class Scripting:
         return _SLOW_LOAD if self.seconds() > self._loading_until else None
 
     def setresp(self, protocol: int) -> None:
-        """Have commands answer in another version of the protocol."""
+        """Set the protocol version for the replies of the script's commands."""
         assert self.running is not None, "a script has asked for it"
-        self._own_session().resp = protocol
+        self._script_session().resp = protocol
 
     def log(self, level: int, text: bytes) -> None:
         """Log a line."""
         self.write_log(level, text.decode("utf-8", "replace"))
 
     def name(self) -> bytes:
-        """Return the name of the script that runs."""
+        """Return the name of the running script."""
         return b"" if self.running is None else self.running.script.name
 
 
@@ -426,8 +426,8 @@ def _is_plain(store: StoreLike) -> bool:
     return store.log is None and not needs_declared_keys(store)
 
 
-def _of_own_slots(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
-    """Answer a command on all keys of a store of those that this node has."""
+def _run_on_own_slots(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
+    """Run a whole-store command on this node's slots only."""
     router = session.server.router
     if entry.shares is None or router is None:
         return error("ERR other nodes have keys of this store, too: it cannot be emptied from script")
@@ -443,9 +443,9 @@ def _of_own_slots(session: Session, entry: Command, request: list[bytes]) -> byt
     return found if isinstance(found, bytes) else b"".join(found)
 
 
-def _text(value: Any) -> bytes:
-    """Return a number as Redis writes it for a command. Raises TypeError where it is none."""
-    if type(value) is int and abs(value) < _WHOLE_MAX:
+def _format_number(value: Any) -> bytes:
+    """Format a number as a command argument, as Redis does. Raises TypeError for other types."""
+    if type(value) is int and abs(value) < _INTEGER_MAX:
         return b"%d" % value
     if type(value) is int or type(value) is float:
         return b"%.17g" % value

@@ -1,4 +1,4 @@
-"""The first line of a script or a library: ``#!lua name=library flags=no-writes,allow-oom``."""
+"""Parser for the shebang line of a script or library: ``#!lua name=library flags=no-writes,allow-oom``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hypercache.resp.parser import split_quoted
 
 
 class ScriptFlag(IntFlag):
-    """What a script says of itself."""
+    """The flags that a script declares."""
 
     NO_WRITES = 1
     ALLOW_OOM = 2
@@ -21,14 +21,14 @@ class ScriptFlag(IntFlag):
     NO_CLUSTER = 8
     ALLOW_CROSS_SLOT_KEYS = 16
     PLAIN = 32
-    """It says nothing: it may do what scripts could before they had such a line."""
+    """The script has no shebang and gets the behaviour of Redis before 7.0."""
 
 
 _BY_NAME: Final = {flag.name.lower().replace("_", "-"): flag for flag in ScriptFlag if flag.name and flag is not ScriptFlag.PLAIN}
 
 
 def flags_named(names: Iterable[str]) -> ScriptFlag:
-    """Return flags by Redis' names. Raises KeyError where there is none of that name."""
+    """Convert Redis' flag names to flags. Raises KeyError for an unknown name."""
     flags = ScriptFlag(0)
     for name in names:
         flags |= _BY_NAME[name]
@@ -36,21 +36,21 @@ def flags_named(names: Iterable[str]) -> ScriptFlag:
 
 
 def in_order(names: Iterable[str]) -> tuple[str, ...]:
-    """Return the names of flags as they are shown: each once, in Redis' order."""
+    """Return flag names without duplicates, in Redis' order."""
     wanted = set(names)
     return tuple(name for name in _BY_NAME if name in wanted)
 
 
 class Header(msgspec.Struct, frozen=True):
-    """What a first line says."""
+    """A parsed shebang line."""
 
     engine: str
-    options: list[str]  # what follows, word by word
-    size: int  # how long the line is, in bytes
+    options: list[str]  # the words after the engine name
+    size: int  # length of the line in bytes
 
 
 def read_header(text: bytes) -> Header | None:
-    """Return the first line of a text; None where it has no end, or unbalanced quotes."""
+    """Parse the first line of a source. Returns None if it is unterminated or has unbalanced quotes."""
     size = text.find(b"\n")
     words = split_quoted(text[:size]) if size >= 0 and b"\0" not in text[:size] else None
     if not words:
@@ -60,7 +60,7 @@ def read_header(text: bytes) -> Header | None:
 
 
 def read_script_flags(text: bytes) -> tuple[ScriptFlag, int]:
-    """Return a script's flags, and the length of the line that has them. Raises CommandError if the line is invalid."""
+    """Return a script's flags and the length of its shebang line. Raises CommandError if the line is invalid."""
     if not text.startswith(b"#!"):
         return ScriptFlag.PLAIN, 0
     header = read_header(text)
