@@ -71,7 +71,7 @@ def join(entry: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> byt
     for reply in replies:
         if reply.startswith(b"-"):
             return reply
-    assert entry.joiner is not None, "nothing else is split"
+    assert entry.joiner is not None, "only commands with a joiner are split"
     return entry.joiner(parts, replies)
 
 

@@ -41,13 +41,13 @@ def reply_end(data: bytes, pos: int) -> int:
             elif kind in _PAIRS:
                 missing += 2 * count + (kind == 0x7C)
             else:
-                raise MalformedMessageError(f"{kind:#x} begins no reply")
+                raise MalformedMessageError(f"invalid reply type {kind:#x}")
             if pos > len(data):
                 break
     except (ValueError, IndexError):
-        raise MalformedMessageError("the bytes are no whole reply") from None
+        raise MalformedMessageError("incomplete or malformed reply") from None
     if pos > len(data):
-        raise MalformedMessageError("a reply is cut short")
+        raise MalformedMessageError("truncated reply")
     return pos
 
 
@@ -84,7 +84,7 @@ def split_replies(data: bytes, count: int) -> list[bytes]:
         return [OK] * count
     if count == 1:
         if reply_end(data, 0) != len(data):
-            raise MalformedMessageError("something follows the reply")
+            raise MalformedMessageError("trailing data after the reply")
         return [data]
     strings = _short_strings(data, count)
     if strings is not None:
@@ -106,9 +106,9 @@ def split_replies(data: bytes, count: int) -> list[bytes]:
             replies.append(data[pos:end])
             pos = end
     except (ValueError, IndexError):
-        raise MalformedMessageError("the bytes are no whole replies") from None
+        raise MalformedMessageError("incomplete or malformed replies") from None
     if pos != len(data):
-        raise MalformedMessageError("something follows the replies")
+        raise MalformedMessageError("trailing data after the replies")
     return replies
 
 
@@ -129,7 +129,9 @@ def fitting(data: bytes, room: int, longest: int, *, first: bool) -> bytes:
     ``room`` is the size limit for all replies together, and ``longest`` that for a single one. The ``first`` reply of a message is
     subject only to ``longest``.
     """
-    refusal = error(f"ERR a reply of more than {longest} bytes is not carried between nodes; ask the node that holds the key")
+    refusal = error(
+        f"ERR a reply of more than {longest} bytes cannot be forwarded between nodes; connect to the node that owns the key"
+    )
     kept: list[bytes] = []
     for reply in whole_replies(data):
         if len(reply) > longest:
@@ -146,10 +148,10 @@ def elements(reply: bytes) -> list[bytes]:
     try:
         begin = reply.index(b"\r\n") + 2
         if reply[:1] != b"*":
-            raise MalformedMessageError("the reply is no array")
+            raise MalformedMessageError("the reply is not an array")
         count = int(reply[1 : begin - 2])
     except ValueError:
-        raise MalformedMessageError("the reply is no array") from None
+        raise MalformedMessageError("the reply is not an array") from None
     return split_replies(reply[begin:], count) if count > 0 else []
 
 

@@ -1,4 +1,4 @@
--- JSON as lua-cjson has it, its bounds and its errors included.
+-- JSON, compatible with lua-cjson including its limits and error messages.
 
 local tools = ...
 
@@ -14,7 +14,7 @@ local function beyond(name, place, why)
   fail(format("bad argument #%d to '%s' (%s)", place, name, why))
 end
 
--- Writing
+-- Encoding
 
 local escapes = {['"'] = '\\"', ['\\'] = '\\\\', ['/'] = '\\/', ['\b'] = '\\b', ['\t'] = '\\t', ['\n'] = '\\n', ['\f'] = '\\f', ['\r'] = '\\r'}
 for code = 0, 127 do
@@ -44,7 +44,7 @@ local function number_text(number, settings)
   return format(settings.number_format, number)
 end
 
--- Return how long an array is, nil for a table that is none.
+-- Return the length of an array, or nil if the table is not an array.
 local function length_of(value, settings)
   local longest, count = 0, 0
   for key in next, value do
@@ -106,7 +106,7 @@ function write(value, settings, depth)
   unfit(value, 'type not supported')
 end
 
--- Reading: `text` up to `at` has been read; a token begins at `from`.
+-- Decoding: `text` is consumed up to `at`, and the current token starts at `from`.
 
 local text, at, from, options, depth = '', 1, 1, nil, 0
 
@@ -132,12 +132,12 @@ local function utf8(code)
   return char(0xF0 + floor(code / 262144), 0x80 + floor(code / 4096) % 64, 0x80 + floor(code / 64) % 64, 0x80 + code % 64)
 end
 
--- Return the number in ``\uXXXX`` at `at`.
+-- Return the code unit of the ``\uXXXX`` escape at `at`.
 local function unit()
   return find(text, '^\\u%x%x%x%x', at) and tonumber(sub(text, at + 2, at + 5), 16)
 end
 
--- Return the character that ``\uXXXX`` at `at` stands for, with its second half where it has one, and go on behind it.
+-- Consume the ``\uXXXX`` escape at `at`, including its low surrogate if any, and return the character.
 local function unicode()
   local code = unit()
   if not code or (code >= 0xDC00 and code < 0xE000) then
@@ -191,7 +191,7 @@ local function read_string()
   return broken('unexpected end of string')
 end
 
--- Return where a number ends that JSON has no such form of, and strtod(3) has; nil where there is none.
+-- Return the end of a number that strtod(3) accepts but JSON does not, or nil.
 local function odd_end()
   local start = lower(sub(text, at, at + 8))
   local _, size = find(start, '^[+-]?infinity')

@@ -1,4 +1,4 @@
--- MessagePack as lua-cmsgpack has it: texts as raw bytes, whole numbers as small as they can be, 16 levels of tables.
+-- MessagePack, compatible with lua-cmsgpack: strings as raw bytes, integers in their shortest form, 16 nesting levels.
 
 local tools, host = ...
 
@@ -18,7 +18,7 @@ local function long(number)
   return char(floor(number / 2 ^ 24) % 256, floor(number / 65536) % 256, floor(number / 256) % 256, number % 256)
 end
 
--- Return how something long or many begins: with one byte, or behind one with the count in 2 or 4.
+-- Return the header of a string, array or map: one byte, or a type byte and a length of 2 or 4 bytes.
 local function head(count, small, small_max, mark16, mark32)
   if count <= small_max then
     return char(small + count)
@@ -104,11 +104,11 @@ local function pack(value, level)
   return concat(pieces)
 end
 
--- Unpacking: `data` is read up to `at`.
+-- Unpacking: `data` is consumed up to `at`.
 
 local data, at = '', 1
 
--- Return the next bytes as a number without a sign.
+-- Read the next bytes as an unsigned integer.
 local function number_of(size)
   local first, second, third, fourth = byte(data, at, at + size - 1)
   if (size == 1 and not first) or (size == 2 and not second) or (size == 4 and not fourth) then
@@ -128,7 +128,7 @@ local function signed(size)
   return number >= range / 2 and number - range or number
 end
 
--- A number without a sign is taken for one with a sign here, as in the library.
+-- An unsigned integer is interpreted as signed here, as in lua-cmsgpack.
 local function wide()
   local above = signed(4)
   return above * 2 ^ 32 + number_of(4)

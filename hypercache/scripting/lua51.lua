@@ -27,7 +27,7 @@ tables.move, tables.new, coroutines.isyieldable = nil, nil, nil
 -- Nested C calls
 --
 -- LuaJIT does not limit how deeply C functions and Lua functions call each other, so a script could overflow the C stack. Every
--- function through which that can happen is counted here, against the limit of Lua 5.1. Whoever catches an error restores the
+-- function through which that can happen is counted here, against the limit of Lua 5.1. Code that catches an error restores the
 -- count. It is kept per coroutine, because one may yield inside `pcall` and be resumed at another depth.
 
 local NESTING_MAX = 200

@@ -1,4 +1,4 @@
--- What a library says of a function with `redis.register_function`.
+-- Argument parsing for `redis.register_function`.
 
 local lower = string.lower
 local next, rawget, select, type = next, rawget, select, type
@@ -70,7 +70,7 @@ local function placed(refuse, name, callback)
   return {name = name .. '', callback = callback, flags = {}}
 end
 
--- Add a function to those of its library.
+-- Add a function to its library.
 return function(refuse, functions, ...)
   local count = select('#', ...)
   if count < 1 or count > 2 then

@@ -1,4 +1,4 @@
--- Between RESP and Lua: what a command answered as a value for the script, what a script returned as the reply to its client.
+-- Conversion of RESP replies to Lua values, and of script results to RESP replies.
 
 local tools = ...
 
@@ -6,12 +6,12 @@ local error, rawget, tonumber, tostring, type = error, rawget, tonumber, tostrin
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local concat, ordered = table.concat, tools.ordered
 
--- Deeper than this no reply goes. Redis ends where its stack does.
+-- Maximum nesting depth of a reply. Redis is limited only by its stack.
 local DEPTH_MAX = 2000
 
 local replies = {}
 
--- The protocol of the client, and that in which the script speaks with its commands.
+-- The protocol versions of the client and of the script's commands.
 local outer, inner = 2, 2
 
 function replies.begin(protocol)
@@ -22,7 +22,7 @@ function replies.speak(protocol)
   inner = protocol
 end
 
--- An error as scripts see it: it begins with its code where a `-` says so, else with that of all others.
+-- Build an error table. A leading `-` means that the text has its own error code; otherwise the default code is added.
 function replies.error_of(text)
   text = gsub(text, '[\r\n]+$', '')
   if sub(text, 1, 1) == '-' and find(text, ' ', 1, true) then
@@ -31,7 +31,7 @@ function replies.error_of(text)
   return {err = 'ERR ' .. gsub(text, '^-', '')}
 end
 
--- Commands' replies
+-- RESP to Lua
 
 local data, at = '', 1
 local readers = {}
@@ -113,7 +113,7 @@ reads('|', function()
   return read()
 end)
 
--- Return what the host answered that is no plain value: a reply in RESP, or why there is none.
+-- Convert a host result that is not a plain value: a RESP reply, or the reason for a refusal.
 function replies.value_of(text, kind)
   if kind == 'refused' then
     local fault = replies.error_of(text)
@@ -126,7 +126,7 @@ function replies.value_of(text, kind)
   return value
 end
 
--- Scripts' replies
+-- Lua to RESP
 
 local function bulk(text)
   return format('$%d\r\n', #text) .. text .. '\r\n'
@@ -156,7 +156,7 @@ end
 
 local write
 
--- Tables of one field that stand for what Lua has no type for, in the order in which they are looked for.
+-- Single-field tables that represent RESP types which Lua lacks, in lookup order.
 local shapes = {
   {'err', 'string', function(text) return '-' .. on_one_line(text) .. '\r\n' end},
   {'ok', 'string', function(text) return '+' .. on_one_line(text) .. '\r\n' end},
@@ -232,7 +232,7 @@ function write(value, depth)
   return null()
 end
 
--- Return the reply to what a script returned, and whether it is an error that has been counted.
+-- Return the reply for a script's result, and whether it is an error that has been counted.
 function replies.reply_to(value)
   if type(value) == 'table' and rawget(value, 'ignore_error_stats_update') and type(rawget(value, 'err')) == 'string' then
     return write_table(value, 1), true
@@ -240,7 +240,7 @@ function replies.reply_to(value)
   return write(value, 1)
 end
 
--- Return the reply to a script that failed, and whether the error has been counted.
+-- Return the reply for a failed script, and whether the error has been counted.
 function replies.failure(fault, name)
   if type(fault) ~= 'table' then
     local text = (type(fault) == 'string' or type(fault) == 'number') and tostring(fault) or 'execution failure'

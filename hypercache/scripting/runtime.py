@@ -228,4 +228,4 @@ def _decode(text: bytes) -> str:
 
 
 def _no_attributes(*_: object) -> None:
-    raise AttributeError("scripts see nothing of Python's objects")
+    raise AttributeError("scripts cannot access Python objects")

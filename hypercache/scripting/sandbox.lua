@@ -1,14 +1,14 @@
--- The world of a script: the globals that Redis gives it, of which it can change nothing.
+-- The script sandbox: the read-only globals that Redis provides.
 --
--- Lua 5.1 has no tables that are read-only. So each of these is hidden behind an empty one (`guarded`): reads go through, writes raise
--- Redis' error. What looks at or changes tables without asking their metatables has a version of its own here.
+-- Lua 5.1 has no read-only tables, so each one is wrapped in an empty proxy (`guarded`): reads pass through, and writes raise
+-- Redis' error. Functions that bypass metatables are replaced with versions that know the proxies.
 --
--- Nothing that belongs to Python is ever in a script's hands: Lua functions stand in between. They use no globals: in the end there
--- are none.
+-- Scripts never get a reference to a Python object: Lua functions wrap them all. These use no globals, because the real globals
+-- are removed at the end of the setup.
 
 local host, parts = ...
 
--- Machine code would never call the interrupt.
+-- JIT-compiled code would never call the interrupt hook.
 jit.off()
 jit.flush()
 
@@ -29,12 +29,12 @@ local ORDERED_KEYS_MAX = 128
 
 -- Errors
 
--- Say whether a level of the stack is none of the script's.
+-- Return whether a stack frame is outside the script.
 local function is_own(at)
   return at.currentline <= 0 or sub(at.source, 1, #OWN) == OWN
 end
 
--- Raise an error as functions written in C do: the message begins with the place in the script that called them.
+-- Raise an error as C functions do, prefixed with the caller's position in the script.
 local function fail(message)
   local level = 2
   local at = getinfo(level, 'Sl')
@@ -53,12 +53,12 @@ local function refuse(message)
   error({err = 'ERR ' .. message}, 0)
 end
 
--- Return a message without the place in a function of this world that it begins with.
+-- Remove a leading position inside the sandbox from a message.
 local function plain(message)
   return type(message) == 'string' and gsub(message, '^hypercache/%w+%.lua:%d+: ', '') or message
 end
 
--- Make an error that tells where in the script it came about.
+-- Build an error that includes its position in the script.
 local function explained(fault)
   local level = 2
   local at = getinfo(level, 'Sl')
@@ -84,7 +84,7 @@ local function expected(name, place, wanted, value)
   fail(format("bad argument #%d to '%s' (%s expected, got %s)", place, name, wanted, type(value)))
 end
 
--- Tables that nobody changes
+-- Read-only tables
 
 local hidden = setmetatable({}, {__mode = 'k'})
 local shown = setmetatable({}, {__mode = 'k'})
@@ -111,8 +111,8 @@ local function changeable(name, value)
   end
 end
 
--- Where Python hands over a text, and there is no memory for it, the process would end. So it is asked for nothing once more is taken
--- than may be: there is as much again until Lua itself gets none.
+-- If Lua runs out of memory while Python passes it a string, the process aborts. The host is therefore not called once the
+-- memory limit is exceeded. Lua's own allocator fails only at twice the limit.
 
 local FULL = 'ERR the script takes too much memory'
 
@@ -147,7 +147,7 @@ for name, value in next, host do
   end
 end
 
--- The interrupt: the host looks at the time now and then, and may end the script.
+-- The interrupt hook: the host checks the time periodically and may abort the script.
 
 local was_ended, was_full = false, false
 
@@ -159,7 +159,7 @@ local function tick()
   was_full = was_full or is_full()
   local fault = was_full and FULL or host.interrupt()
   if fault then
-    -- From now on with each line: a script that catches errors must not go on for ever.
+    -- From now on raise on every line, so that a script which catches errors cannot run forever.
     was_ended = true
     sethook(tick, 'l')
     local at = getinfo(2, 'Sl')
@@ -169,7 +169,7 @@ local function tick()
   end
 end
 
--- Functions of Lua that differ
+-- Replaced Lua functions
 
 local ordered = parts.order()
 local tools = {fail = fail, expected = expected, ordered = ordered}
@@ -197,7 +197,7 @@ local function settled(depth, done, ...)
   return false, plain(fault)
 end
 
--- Errors of Redis are tables; whoever catches one gets its text.
+-- Redis errors are tables, but a script that catches one gets its text.
 function globals.pcall(...)
   if select('#', ...) == 0 then
     return
@@ -270,7 +270,7 @@ function globals.setmetatable(value, meta)
   return setmetatable(value, meta)
 end
 
--- Bytecode is refused: it could do anything.
+-- Bytecode is refused, because it could escape the sandbox.
 local function compiled(text, name)
   -- A chunk that passed for the sandbox's own code could not be interrupted.
   if sub(name, 1, #OWN) == OWN then
@@ -310,7 +310,7 @@ function globals.load(reader, name)
   return compiled(concat(pieces), tostring(name or '=(load)'))
 end
 
--- How Lua collects garbage is nothing that a script may change for those behind it.
+-- A script must not change the garbage collector settings for later scripts.
 function globals.collectgarbage(option, argument)
   if option == nil or option == 'collect' or option == 'count' or option == 'step' then
     return collect(option or 'collect', argument)
@@ -318,7 +318,7 @@ function globals.collectgarbage(option, argument)
   return 0
 end
 
--- Its libraries
+-- Standard libraries
 
 local tables = standard.table
 
@@ -329,7 +329,7 @@ function tables.insert(value, ...)
   return insert(value, ...)
 end
 
--- The generator of drand48(3), so that a seed gives what it gives with Redis. Its number is kept in two halves of 24 bits.
+-- The drand48(3) generator, so that a seed gives the same sequence as in Redis. The state is kept in two 24-bit halves.
 local high, low = floor(host.seed / 2 ^ 24) % 2 ^ 24, host.seed % 2 ^ 24
 
 local function drawn()
@@ -375,13 +375,13 @@ function maths.randomseed(seed)
   high, low = floor(seed / 2 ^ 8), seed % 2 ^ 8 * 2 ^ 16 + 0x330E
 end
 
--- What commands answer, and what scripts do
+-- The `redis` library
 
 local replies, register = parts.replies(tools, host), parts.registering(tools, host)
 local reply_to, value_of = replies.reply_to, replies.value_of
 local invoke, invoke_all = host.invoke, host.invoke_all
 
--- More arguments than Lua's stack has room for when Python is called are handed over in a table.
+-- Arguments that do not fit on Lua's stack for a call to Python are passed in a table.
 local ARGUMENTS_MAX = 200
 
 local function called(value, kind)
@@ -481,7 +481,7 @@ function redis.setresp(...)
   replies.speak(version)
 end
 
--- Each change is told by its effect, to all who should have it: there is nothing to choose.
+-- Scripts are always replicated by their effects, to all replicas, so there is nothing to configure.
 function redis.set_repl(...)
   if select('#', ...) ~= 1 then
     refuse('redis.set_repl() requires two arguments.')
@@ -535,21 +535,21 @@ getmetatable('').__index = libraries.string
 
 sethook(tick, '', PERIOD)
 
--- From here on nothing is reached by these names.
+-- From here on the original globals are unreachable.
 for name in next, nowhere do
   nowhere[name] = nil
 end
 
--- What the host calls
+-- Entry points for the host
 
 local world = {collect = collect_all}
 
--- Compile a script; return nil and why not where it is none.
+-- Compile a script. On failure return nil and the error.
 function world.compile(text, name)
   return compiled(text, name)
 end
 
--- Have the interrupt come now and then again, after something was ended by it.
+-- Restore the periodic interrupt hook after it has aborted a script.
 local function rest()
   nesting.reset()
   if was_ended then
@@ -563,7 +563,7 @@ local function prepare(protocol)
   rest()
 end
 
--- Return the reply to a script that failed, and whether the error has been counted.
+-- Return the reply for a failed script, and whether the error has been counted.
 local function failed(fault)
   rest()
   return replies.failure(fault, host.name())
@@ -577,7 +577,7 @@ end
 
 -- Run a script or a function; return its reply, and whether that is an error that has been counted already.
 --
--- `protocol` is the client's; `named` says whether keys and arguments are globals.
+-- `protocol` is the client's RESP version. `named` says whether keys and arguments are passed as the globals KEYS and ARGV.
 local function run(body, protocol, named, keys, arguments)
   prepare(protocol)
   callback, first, second = body, keys, arguments
@@ -604,14 +604,14 @@ function world.run(body, protocol, named, count, ...)
   return run(body, protocol, named, {unpack(all, 1, count)}, {unpack(all, count + 1)})
 end
 
--- What the compiled core does for itself, it needs all this for.
+-- The compiled core needs these to run scripts directly.
 if host.enter then
   redis.call, redis.pcall, world.keep, world.let_go = host.enter(
     call, called, protected_call, value_of, prepare, explained, reply_to, failed, globals
   )
 end
 
--- The functions of a library register themselves; return each with what is known of it, or nil and why not.
+-- Run a library and return the functions that it registers, with their metadata. On failure return nil and the error.
 function world.library(text)
   local found
   local api = {log = log, REDIS_VERSION = redis.REDIS_VERSION, REDIS_VERSION_NUM = redis.REDIS_VERSION_NUM}

@@ -1,4 +1,4 @@
--- Packed structures as Lua's struct library has them.
+-- Binary packing, compatible with Lua's struct library.
 
 local tools, host = ...
 
@@ -16,7 +16,7 @@ local function argument(name, place, why)
   fail(format("bad argument #%d to '%s' (%s)", place, name, why))
 end
 
--- Call `take` with each option of a layout, its size, and the padding before it; `position` says where one begins.
+-- Call `take` with each format option, its size and its leading padding. `position` gives the current offset.
 local function each(name, layout, position, take)
   local at, alignment, big = 1, 1, false
   local function count_or(otherwise)
@@ -70,7 +70,7 @@ local function layout_of(name, layout)
   return match(layout .. '', '^[^%z]*')
 end
 
--- 64 bits as C has them, then zeros.
+-- 64 bits in two's complement, then zeros.
 local function integer_text(number, size, big)
   number = number < 0 and -floor(-number) or floor(number)
   local above, below = floor(number / 2 ^ 32) % 2 ^ 32, number % 2 ^ 32

@@ -157,4 +157,4 @@ def test_what_is_no_id_is_refused(word: str) -> None:
 
 
 def test_a_node_without_a_group_says_so() -> None:
-    assert EngineClient().run("HYPERCACHE.NODE", "LIST").startswith(b"-ERR this node takes no part")
+    assert EngineClient().run("HYPERCACHE.NODE", "LIST").startswith(b"-ERR this node is not")

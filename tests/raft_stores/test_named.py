@@ -258,6 +258,6 @@ def test_a_failure_says_whether_the_change_may_have_happened() -> None:
 
 def test_without_a_group_stores_cannot_be_defined_and_select_takes_numbers_alone() -> None:
     client = EngineClient()
-    assert client.run(STORE, "list").startswith(b"-ERR this node takes no part in the Raft group")
+    assert client.run(STORE, "list").startswith(b"-ERR this node is not in the Raft group")
     assert client.run("select", "things") == b"-ERR value is not an integer or out of range\r\n"
     assert client.run(STORE, "help").startswith(b"*")

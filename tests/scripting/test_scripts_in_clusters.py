@@ -95,5 +95,5 @@ def test_a_script_sees_the_keys_of_its_own_node_and_empties_nothing() -> None:
     assert client.run("EVAL", "return redis.call('keys', '*')", 0) == b"*1\r\n" + bulk(net.key_of(1))
     assert client.run("EVAL", "return redis.call('dbsize')", 0) == integer(1)
     assert client.run("EVAL", "return redis.call('randomkey')", 0) == bulk(net.key_of(1))
-    assert b"cannot be emptied" in client.run("EVAL", "return redis.call('flushall')", 0)
+    assert b"cannot flush" in client.run("EVAL", "return redis.call('flushall')", 0)
     assert client.run("DBSIZE") == integer(2)

@@ -194,7 +194,7 @@ def load(session: Session, args: list[bytes]) -> bytes | None:
     try:
         found = users.file.read(users.catalogue)
     except ConfigurationError as error:
-        raise CommandError(f"ERR {error}; the users stay as they were") from None
+        raise CommandError(f"ERR {error}; the users were not changed") from None
     return users.change(session, lambda: users.replaced(found))
 
 
@@ -220,22 +220,28 @@ _command = partial(command, group="server")
 
 
 @_command(
-    _CHANGE, 2, _ADMIN, "Changes users, for another node.", between_nodes=True, cluster_wide=True, wants=lambda request: "USERS"
+    _CHANGE,
+    2,
+    _ADMIN,
+    "Commits a user change for another node.",
+    between_nodes=True,
+    cluster_wide=True,
+    wants=lambda request: "USERS",
 )
 def change_users(session: Session, args: list[bytes]) -> None:
     """Commit a user change through Raft, unless a conflicting change was committed first."""
     keeper = session.server.users.keeper
     if keeper is None:
-        raise CommandError("ERR this node takes no part in the Raft group, which keeps the users")
+        raise CommandError("ERR this node is not in the Raft group, which stores the users")
     try:
         change = msgspec.msgpack.decode(args[1], type=Change)
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        raise CommandError("ERR that is no change of users") from None
+        raise CommandError("ERR malformed user change") from None
     session.later = partial(keeper.change, change, _raise_stale)
 
 
 def _raise_stale() -> Change:
-    raise CommandError("STALE another change of a user came before")
+    raise CommandError("STALE a conflicting user change was committed first")
 
 
 acl = container(

@@ -112,7 +112,7 @@ class Users:
     def password(self, password: bytes) -> None:
         own = hashed(password) if password else b""
         if own in self._default.taken:
-            raise ValueError("ACL SETUSER has taken that password from the default user; it can give it back")
+            raise ValueError("that password was removed from the default user; restore it with ACL SETUSER")
         self._password, self._password_hash = password, own
         self._update(self.default, self._default.at(own))
 

@@ -49,7 +49,7 @@ def _commands_in(args: list[bytes], i: int) -> list[list[bytes]]:
     while i < len(args):
         count = parse_int(args[i])
         if not 0 < count < len(args) - i:
-            raise CommandError("ERR a batch of commands is cut short")
+            raise CommandError("ERR truncated command batch")
         commands.append(args[i + 1 : i + 1 + count])
         i += 1 + count
     return commands
@@ -62,7 +62,7 @@ _command = partial(command, group="transactions")
     _BATCH,
     -3,
     "write",
-    "Runs commands directly after each other; nil where a key is not as it was.",
+    "Runs commands atomically. Returns nil if a marked key has changed.",
     find_keys=_keys_of,
     between_nodes=True,
 )
@@ -70,7 +70,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
     count = parse_int(args[1])
     marked = parse_int(args[2 + count]) if 0 <= count < len(args) - 2 else -1
     if not 0 <= marked <= min(count, len(args) - 3 - count):
-        raise CommandError("ERR a batch of commands is cut short")
+        raise CommandError("ERR truncated command batch")
     store = session.store
     watched = dict(zip(args[2 : 2 + marked], args[3 + count : 3 + count + marked], strict=True))
     requests = _commands_in(args, 3 + count + marked)
@@ -107,7 +107,7 @@ def run_batch(
         return
 
     def work(internal: Session) -> bytes:
-        assert internal.draft is not None, "it is for a store that a log changes"
+        assert internal.draft is not None, "Raft stores always use a draft"
         return array(transaction_replies(internal, commands, internal.draft.call))
 
     def propose(failure: str | None) -> None:
@@ -148,7 +148,7 @@ def is_fit(session: Session, entry: Command) -> bool:
     return not entry.everywhere or (log is not None and entry.logged)
 
 
-@_command(_MARKS, -2, "readonly", "Returns what tells whether keys have changed.", keys=(1, -1, 1), between_nodes=True)
+@_command(_MARKS, -2, "readonly", "Returns the version marks of keys.", keys=(1, -1, 1), between_nodes=True)
 def marks(session: Session, args: list[bytes]) -> bytes:
     return bulks([session.store.mark(key) for key in args[1:]])
 

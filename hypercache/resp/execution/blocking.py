@@ -90,7 +90,7 @@ class BlockedClient(Waiter):
         done: Callable[[bytes], None],
     ) -> None:
         blocks = entry.blocks
-        assert blocks is not None, "nobody else waits"
+        assert blocks is not None, "only blocking commands wait"
         store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_places(entry, request))]
         super().__init__(waiting, store_keys, blocks.kind, error(blocks.gone) if blocks.gone else b"", done)
         self.session = session

@@ -35,7 +35,7 @@ def finish_call(session: Session, reply: bytes | None) -> bytes:
     """Serve the clients that a command has unblocked, and return its reply. Raises ComesLaterError if it has none yet."""
     if reply is None:
         start, session.later = session.later, None
-        assert start is not None, "a command answers, now or later"
+        assert start is not None, "a command without a reply must defer it"
         raise ComesLaterError(start)
     waiting = session.server.waiting
     if waiting is not None and waiting.pending:
@@ -73,7 +73,7 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
     """Run a command with the session's store, protocol and permissions. ``done`` gets the reply, possibly before this returns."""
     store = session.store
     entry = session.server.table.resolve(request)
-    assert entry is not None, "it is one of ours"
+    assert entry is not None, "internal requests use known commands"
     log = store.log
     if log is not None and entry.runs_script:
         # A script command accesses the log itself.

@@ -209,7 +209,7 @@ class _Pipeline:
     def _wait(self, index: int, *, fetches: bool) -> None:
         """Make a command, and all after it, wait for memory."""
         store, pressure = self._store, self._store.pressure
-        assert pressure is not None, "nothing else has anybody wait"
+        assert pressure is not None, "only backpressure causes waiting"
         if store.source is not None:
             self._waiting_keys = self._keys_of(index)
             store.pin(self._waiting_keys)

@@ -70,7 +70,7 @@ class Aside:
         if self.switch is None or self.is_within:
             return work()
         if self.closed:
-            raise CommandError("ERR this node stops; the script was not run")
+            raise CommandError("ERR this node is stopping; the script was not run")
         if self._server.core is not None:
             self._server.core.hand_in()
         result = self.switch(work)
@@ -116,7 +116,7 @@ class Aside:
             done(reply)
             return
         start, session.later = session.later, None
-        assert start is not None, "it comes later"
+        assert start is not None, "the reply was deferred"
         start(done)
 
     def look(self) -> None:
@@ -161,7 +161,7 @@ class Aside:
         if on_end is not None:
             on_end()
         done, self._done = self._done, None
-        assert done is not None, "somebody waits for it"
+        assert done is not None, "suspended work has a reply callback"
         done(self._reply(result) if isinstance(result, Exception) else result)
         callbacks, self._callbacks = self._callbacks, []
         for each in callbacks:

@@ -135,7 +135,7 @@ def _for_each(handle: Callable[[bytes], None], replies: list[bytes]) -> None:
     AWAIT,
     -3,
     "readonly",
-    "Returns which keys have values of a type; another node is told of the others once they have.",
+    "Returns which keys have values of a type, and subscribes the sending node to the others.",
     keys=(2, -1, 1),
     group="server",
     joiner=in_their_places,

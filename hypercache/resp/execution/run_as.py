@@ -42,7 +42,7 @@ def own_request(request: list[bytes]) -> list[bytes]:
     _AS,
     -5,
     "noscript write stale",
-    "Runs a script with the rights of a user of another node's.",
+    "Runs a forwarded script with its user's permissions.",
     find_keys=_keys_of,
     group="scripting",
     runs_script=True,
@@ -53,7 +53,7 @@ def as_(session: Session, args: list[bytes]) -> bytes | None:
     request = own_request(args)
     entry = session.server.table.resolve(request)
     if entry is None or not entry.runs_script or entry.name == _AS or not entry.accepts(len(request)):
-        raise CommandError("ERR no script is to be run")
+        raise CommandError("ERR not a script command")
     before, session.account = session.account, session.server.users.guest(args[1], args[2])
     try:
         reply = entry.function(session, request)

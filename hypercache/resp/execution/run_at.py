@@ -26,12 +26,12 @@ def at_moment(session: Session, request: Sequence[bytes]) -> list[bytes]:
     return [_AT.encode(), b"%d" % session.store.now_ms, *request]
 
 
-@command(_AT, -3, "write", "Runs a command as of a moment, on a copy of one value.", group="server")
+@command(_AT, -3, "write", "Runs a command at a given time, on a copy of one value.", group="server")
 def at(session: Session, args: list[bytes]) -> bytes | None:
     """Run a command at a given time: ``unix-milliseconds command argument …``."""
     entry = session.server.table.resolve(args[2:])
     if entry is None or entry.touches_session:
-        raise CommandError("ERR no such command on data")
+        raise CommandError("ERR no such data command")
     store = session.store
     now_ms, store.now_ms = store.now_ms, parse_int(args[1])
     try:

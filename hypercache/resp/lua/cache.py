@@ -166,7 +166,7 @@ class Functions:
         from hypercache.scripting.runtime import ScriptError
 
         header = read_header(code)
-        assert header is not None, "it was looked at"
+        assert header is not None, "the header was validated"
         if self._world is None:
             self._world = self._make_runtime()
         self._loading()

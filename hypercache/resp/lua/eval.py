@@ -179,7 +179,7 @@ def script_text(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, None if script is None else script.text)
 
 
-@_command(f"{_INTERNAL}|flush", 2, _FLAGS, "Forgets all scripts, for another node.", between_nodes=True)
+@_command(f"{_INTERNAL}|flush", 2, _FLAGS, "Flushes the script cache, for another node.", between_nodes=True)
 def script_forget(session: Session, args: list[bytes]) -> bytes:
     session.server.scripting.scripts.flush()
     return OK
@@ -221,7 +221,9 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-@_command(f"{_INTERNAL}|kill", 3, f"{_FLAGS} allow_busy", "Ends what runs here, for another node.", between_nodes=True)
+@_command(
+    f"{_INTERNAL}|kill", 3, f"{_FLAGS} allow_busy", "Kills the running script or function, for another node.", between_nodes=True
+)
 def kill_here(session: Session, args: list[bytes]) -> bytes:
     """Kill the ``script`` or ``function`` that runs on this node."""
     session.server.scripting.kill(named=args[2] == b"script")
@@ -243,7 +245,7 @@ def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
     return None
 
 
-@_command("script|kill", 2, f"{_FLAGS} allow_busy", "Ends the script that runs.", since=_SINCE)
+@_command("script|kill", 2, f"{_FLAGS} allow_busy", "Terminates the running script.", since=_SINCE)
 @for_nodes
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running script, unless it has written."""
@@ -252,7 +254,7 @@ def kill(session: Session, args: list[bytes]) -> bytes | None:
 
 script_between = container(
     _INTERNAL,
-    "What nodes ask each other about scripts.",
+    "Internal node-to-node commands for scripts.",
     (script_text, script_forget, kill_here),
     flags=_FLAGS,
     group=_GROUP,
@@ -266,7 +268,7 @@ def debug(session: Session, args: list[bytes]) -> bytes:
     if args[2].upper() not in (b"YES", b"SYNC", b"NO"):
         raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
     if args[2].upper() != b"NO":
-        raise CommandError("ERR there is no debugger for scripts here; redis.log() writes to the node's log")
+        raise CommandError("ERR the script debugger is not supported; redis.log() writes to the node's log")
     return OK
 
 

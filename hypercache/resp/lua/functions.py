@@ -35,7 +35,7 @@ _NAMES: Final = "ERR Library names can only contain letters, numbers, or undersc
 def _libraries(session: Session) -> Libraries:
     libraries = session.server.libraries
     if libraries is None:
-        raise CommandError("ERR this node takes no part in the Raft group, which keeps the libraries")
+        raise CommandError("ERR this node is not in the Raft group, which stores the libraries")
     return libraries
 
 
@@ -174,14 +174,14 @@ def _function_reply(resp: int, function: LibraryFunction) -> bytes:
     )
 
 
-@_command("function|kill", 2, _WHILE_BUSY, "Ends the function that runs.")
+@_command("function|kill", 2, _WHILE_BUSY, "Terminates the running function.")
 @for_nodes
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running function, unless it has written."""
     return kill_anywhere(session, b"function")
 
 
-@_command("function|stats", 2, _WHILE_BUSY, "Describes the function that runs.")
+@_command("function|stats", 2, _WHILE_BUSY, "Describes the running function.")
 @for_nodes
 def stats(session: Session, args: list[bytes]) -> bytes:
     """Reply with the running function and the numbers of libraries and functions."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     Done = Callable[[bytes], None]
     Work = Callable[[Session], bytes]
 
-_TOO_MANY_CONFLICTS: Final = "TRYAGAIN the keys of the script change all the time"
+_TOO_MANY_CONFLICTS: Final = "TRYAGAIN the script's keys keep changing"
 _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this store: call it before the first write"
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
 

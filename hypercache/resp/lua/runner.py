@@ -37,10 +37,10 @@ Answer = int | bytes | bool | None | tuple[bytes, bytes]
 _NOT_ALLOWED: Final = "This Redis command is not allowed from script"
 _BAD_ARGUMENT_TYPE: Final = b"Lua redis lib command arguments must be strings or integers"
 _NO_ARGUMENTS: Final = b"Please specify at least one argument for this redis lib call"
-_OTHER_STORE: Final = b"SELECT is not allowed from script where keys have a slot, or the store a level"
+_OTHER_STORE: Final = b"SELECT is not allowed from script in a cluster or on this store"
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
 _KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
-_STOPPED: Final = b"ERR this node stops; the script was ended, and none of its writes are kept"
+_STOPPED: Final = b"ERR this node is stopping; the script was aborted and its writes were discarded"
 _TOO_LONG: Final = b"the reply is too long for the memory that the script has left"
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
 _DOLLAR, _COLON, _MINUS = b"$:-"
@@ -373,7 +373,7 @@ class Scripting:
             if request[i] in run.keys:
                 continue
             if run.waits:
-                return "Script attempted to access a key that it was not given, which it may not on this store"
+                return "Script attempted to access an undeclared key, which is not allowed on this store"
             if owned is None:
                 continue
             slot = slot_of(request[i])
@@ -410,7 +410,7 @@ class Scripting:
 
     def setresp(self, protocol: int) -> None:
         """Set the protocol version for the replies of the script's commands."""
-        assert self.running is not None, "a script has asked for it"
+        assert self.running is not None, "only called by a running script"
         self._script_session().resp = protocol
 
     def log(self, level: int, text: bytes) -> None:
@@ -430,7 +430,7 @@ def _run_on_own_slots(session: Session, entry: Command, request: list[bytes]) ->
     """Run a whole-store command on this node's slots only."""
     router = session.server.router
     if entry.shares is None or router is None:
-        return error("ERR other nodes have keys of this store, too: it cannot be emptied from script")
+        return error("ERR a script cannot flush a store that has keys on other nodes")
     found: bytes | Pieces | Shares
     try:
         found = entry.shares(session, request)

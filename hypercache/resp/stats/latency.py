@@ -81,14 +81,14 @@ def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     """Reply with a summary of the events and pointers to further data."""
     latencies = session.server.observed.latencies
     if not latencies.threshold_ms:
-        report = 'Nothing is sampled: "CONFIG SET latency-monitor-threshold <milliseconds>" begins with that.\n'
+        report = 'Latency monitoring is off. Enable it with "CONFIG SET latency-monitor-threshold <milliseconds>".\n'
     else:
         report = "".join(
             f"{event}: {len(latencies.events[event])} samples, the last {took} ms, the longest {max_ms} ms.\n"
             for event, _, took, max_ms in latencies.latest()
         )
         report = report or f"No command has taken {latencies.threshold_ms} ms.\n"
-    return verbatim(session.resp, f"{report}SLOWLOG GET has the slow commands, the admin port's /metrics the latencies of all.\n")
+    return verbatim(session.resp, f"{report}See SLOWLOG GET for slow commands, and /metrics on the admin port for all latencies.\n")
 
 
 @_latency("histogram", -2, "Returns the cumulative distribution of latencies of commands.", since="7.0.0")
@@ -119,7 +119,7 @@ latency = container(
     since="2.8.13",
     usage=(
         "DOCTOR",
-        "    Say what is known of latencies, and where more is.",
+        "    Return a human-readable latency report.",
         "HISTORY <event>",
         "    Return time-latency samples for the <event> class.",
         "HISTOGRAM [COMMAND ...]",

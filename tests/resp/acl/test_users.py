@@ -92,7 +92,7 @@ def test_a_script_for_another_nodes_client_has_its_users_rights() -> None:
     assert b"can't access at least one of the keys" in client.run(*asked)
     # What follows is whose it was before.
     assert client.run("get", "k") == b"$-1\r\n"
-    assert client.run("hypercache.as", "u", "on ~* +@all", 0, "get", "k") == b"-ERR no script is to be run\r\n"
+    assert client.run("hypercache.as", "u", "on ~* +@all", 0, "get", "k") == b"-ERR not a script command\r\n"
 
 
 def test_refusals_are_counted_and_secrets_shown_to_nobody() -> None:
@@ -151,7 +151,7 @@ def test_a_password_that_was_taken_is_good_nowhere_though_settings_have_it() -> 
     # Who has changed the settings since means it.
     assert set(passwords(users_with(b"two", agreed)) or ()) == {hashed(b"new"), hashed(b"two")}
     users = users_with(b"", agreed)
-    with pytest.raises(ValueError, match="has taken that password"):
+    with pytest.raises(ValueError, match="that password was removed"):
         users.password = b"one"
     again = agreed_behind(b"one", b">one", before=agreed)
     assert hashed(b"one") in (passwords(users_with(b"one", again)) or ())

@@ -66,7 +66,7 @@ def test_bgrewriteaof_replaces_the_log_where_there_is_one() -> None:
     assert client.run("bgrewriteaof") == b"+Background append only file rewriting scheduled\r\n"
     assert len(saver.asked) == 2
     client, saver = client_with("snapshot")
-    assert client.run("bgrewriteaof").startswith(b'-ERR this node makes none: persistence.mode = "snapshot"')
+    assert client.run("bgrewriteaof").startswith(b'-ERR not available with persistence.mode = "snapshot"')
     assert saver.asked == []
 
 
@@ -74,9 +74,9 @@ def test_bgrewriteaof_replaces_the_log_where_there_is_one() -> None:
 @pytest.mark.parametrize("mode", ["none", "storage"])
 def test_a_node_that_keeps_nothing_says_so(command: str, mode: str) -> None:
     client, saver = client_with(mode)
-    assert client.run(command).startswith(f'-ERR this node makes none: persistence.mode = "{mode}"'.encode())
+    assert client.run(command).startswith(f'-ERR not available with persistence.mode = "{mode}"'.encode())
     assert saver.asked == []
-    assert EngineClient().run(command).startswith(b"-ERR this node makes none")
+    assert EngineClient().run(command).startswith(b"-ERR not available with")
 
 
 def test_lastsave_is_unix_seconds() -> None:
@@ -100,7 +100,7 @@ def test_a_shutdown_that_cannot_be_does_not_stop_the_node() -> None:
     client, saver = client_with("none")
     for words in (("save", "nosave"), ("later",)):
         assert client.run("shutdown", *words).startswith(b"-ERR syntax error")
-    assert client.run("shutdown", "save").startswith(b"-ERR this node makes none")
+    assert client.run("shutdown", "save").startswith(b"-ERR not available with")
     assert saver.stopped == []
     assert not client.session.closing
 

@@ -266,7 +266,7 @@ def test_memory_tells_of_the_node_what_is_known_of_it(client: EngineClient) -> N
 def test_memory_doctor_names_what_stands_out(client: EngineClient) -> None:
     assert b"little memory" in client.run("memory", "doctor")
     client.run("set", "k", "x" * (8 << 20))
-    assert b"Nothing stands out" in client.run("memory", "doctor")
+    assert b"No memory issues" in client.run("memory", "doctor")
     client.server.sections["memory"] = lambda: {"mem_fragmentation_ratio": "2.50", "mem_fragmentation_bytes": 1 << 30}
     assert b"2.50 times" in client.run("memory", "doctor")
 

@@ -261,21 +261,21 @@ def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
 
 # Unsupported subcommands
 
-_WEIGHTS: Final = "slots follow from the members' weights, HYPERCACHE.NODE WEIGHT changes those"
-_EPOCHS: Final = "the ring version takes the place of epochs"
+_WEIGHTS: Final = "slots are assigned by member weight; use HYPERCACHE.NODE WEIGHT"
+_EPOCHS: Final = "the ring version replaces epochs"
 _UNSUPPORTED: Final = {
     "addslots": (-3, _WEIGHTS),
     "addslotsrange": (-4, _WEIGHTS),
     "bumpepoch": (2, _EPOCHS),
     "delslots": (-3, _WEIGHTS),
     "delslotsrange": (-4, _WEIGHTS),
-    "failover": (-2, "the first live node of a slot is its primary; HYPERCACHE.NODE DRAIN takes a node's slots from it"),
+    "failover": (-2, "the first live node of a slot is its primary; HYPERCACHE.NODE DRAIN moves a node's slots away"),
     "flushslots": (2, _WEIGHTS),
-    "forget": (3, "HYPERCACHE.NODE REMOVE lets a member go"),
-    "meet": (-4, "a node joins that is started with --join HOST:PORT"),
-    "replicate": (3, "every node holds copies; HYPERCACHE.STORE CREATE says how many of each key there are"),
-    "reset": (-2, "HYPERCACHE.NODE LEAVE has a node leave its cluster"),
-    "saveconfig": (2, "each change is saved when it is agreed on"),
+    "forget": (3, "use HYPERCACHE.NODE REMOVE"),
+    "meet": (-4, "start the new node with --join HOST:PORT"),
+    "replicate": (3, "every node holds replicas; set their number with HYPERCACHE.STORE CREATE"),
+    "reset": (-2, "use HYPERCACHE.NODE LEAVE"),
+    "saveconfig": (2, "every change is saved when it is committed"),
     "set-config-epoch": (3, _EPOCHS),
     "setslot": (-4, _WEIGHTS),
 }
@@ -331,12 +331,12 @@ cluster = container(
         "MYSHARDID",
         "    Return the node id: a shard is one node.",
         "NODES",
-        "    Return the nodes as this one sees them. Output format:",
+        "    Return this node's view of the cluster. Output format:",
         "    <id> <ip:port@cluster-port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
         "REPLICAS <node-id>",
         "    Return nothing: every node is a primary.",
         "SHARDS",
-        "    Return every node with the slots that it is the primary of.",
+        "    Return every node with its primary slots.",
         "SLOTS",
         "    Return the primary of each range of slots.",
     ),

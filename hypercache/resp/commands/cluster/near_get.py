@@ -48,7 +48,7 @@ def near_get(session: Session, args: list[bytes]) -> bytes:
     return array((integer(view), integer(sequence), integer(ttl_ms), bulk_or_nil(session.resp, value)))
 
 
-near = container(_NAME, "What a node answers to near caches.", (near_get,), arity=-3, group="server")
+near = container(_NAME, "Internal commands for near caches.", (near_get,), arity=-3, group="server")
 
 
 def near_request(key: bytes) -> list[bytes]:

@@ -23,7 +23,7 @@ _ID_END: Final = 1 << 64
 def _members(session: Session) -> ClusterMembers:
     members = session.server.members
     if members is None:
-        raise CommandError("ERR this node takes no part in the Raft group, which knows the members")
+        raise CommandError("ERR this node is not in the Raft group, which manages the members")
     return members
 
 
@@ -61,25 +61,25 @@ def list_(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("hypercache.node|remove", 3, _ADMIN, "Lets a member go for good.")
+@_command("hypercache.node|remove", 3, _ADMIN, "Permanently removes a member.")
 def remove(session: Session, args: list[bytes]) -> None:
     """Permanently remove a member, dead or alive. Replies once it is removed."""
     session.later = partial(_members(session).remove, _node_id(args[2]))
 
 
-@_command("hypercache.node|leave", 2, _ADMIN, "Has this node leave for good.")
+@_command("hypercache.node|leave", 2, _ADMIN, "Permanently removes this node from the cluster.")
 def leave(session: Session, args: list[bytes]) -> None:
     """Permanently remove this node from the cluster, then stop it."""
     session.later = partial(_members(session).remove, 0)
 
 
-@_command("hypercache.node|transfer", 3, _ADMIN, "Hands the leadership over.")
+@_command("hypercache.node|transfer", 3, _ADMIN, "Transfers the Raft leadership.")
 def transfer(session: Session, args: list[bytes]) -> None:
     """Transfer leadership to another voter. Only the leader accepts this."""
     session.later = partial(_members(session).transfer, _node_id(args[2]))
 
 
-@_command("hypercache.node|weight", 4, _ADMIN, "Weighs a member in the ring.")
+@_command("hypercache.node|weight", 4, _ADMIN, "Sets a member's weight in the ring.")
 def weight(session: Session, args: list[bytes]) -> None:
     """Set a member's number of virtual nodes. Replies once the change is committed, before the data has moved."""
     vnodes = parse_int(args[3])
@@ -104,15 +104,15 @@ node = container(
     cluster_wide=True,
     usage=(
         "LIST",
-        "    Return the members: id, name, state, role, addresses, weight, slots, and whether they are level.",
+        "    Return the members: id, name, state, role, addresses, weight, slots, and whether they are in sync.",
         "REMOVE <id>",
-        "    Have a member leave the cluster for good, dead or alive.",
+        "    Permanently remove a member, dead or alive.",
         "LEAVE",
-        "    Have this node leave the cluster for good, and stop.",
+        "    Permanently remove this node from the cluster, and stop it.",
         "TRANSFER <id>",
-        "    Hand the leadership to another voter; to be asked of the leader.",
+        "    Transfer the leadership to another voter. Send this to the leader.",
         "WEIGHT <id> <vnodes>",
-        "    Have a member hold a share of the data by this weight.",
+        "    Set the weight that determines a member's share of the data.",
         "DRAIN <id>",
         "    Move a member's data to others; it stays a member. WEIGHT gives it data again.",
     ),

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
-OTHER_RING: Final = "TRYAGAIN this node goes by another version of the ring"
+OTHER_RING: Final = "TRYAGAIN this node has a different ring version"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
 _GROUP: Final = "server"
 SHARE: Final = "hypercache.share"
@@ -60,7 +60,7 @@ def _owned(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -
 _command = partial(command, group=_GROUP)
 
 
-@_command(f"{SHARE}|count", 3, "readonly", "Returns how many keys the node is primary of.")
+@_command(f"{SHARE}|count", 3, "readonly", "Counts the keys in the node's primary slots.")
 def share_count(session: Session, args: list[bytes]) -> bytes:
     owned = _owned(session, args[2])
     store = session.store
@@ -99,7 +99,7 @@ def share_keys(session: Session, args: list[bytes]) -> bytes:
     return whole(_walk_keys(session, args))
 
 
-@_command(f"{SHARE}|random", 3, "readonly", "Returns one of the keys the node is primary of.")
+@_command(f"{SHARE}|random", 3, "readonly", "Returns a random key from the node's primary slots.")
 def share_random(session: Session, args: list[bytes]) -> bytes:
     """Reply with a random key, or nil if there is none."""
     owned = _owned(session, args[2])
@@ -107,18 +107,18 @@ def share_random(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, store.random_key(owned))
 
 
-@_command(f"{SHARE}|clock", 3, "readonly", "Returns a stamp later than all the node has given.")
+@_command(f"{SHARE}|clock", 3, "readonly", "Returns a stamp later than all that the node has issued.")
 def share_clock(session: Session, args: list[bytes]) -> bytes:
     """Reply with a new stamp as a decimal number. The argument is ``store`` or ``all``."""
     return bulk(b"%d" % max(store.next_stamp() for store in meant(session, args[2])))
 
 
-@_command(f"{SHARE}|flush", 4, "write idempotent", "Empties a store of what a stamp is later than.")
+@_command(f"{SHARE}|flush", 4, "write idempotent", "Removes all records up to a stamp.")
 def share_flush(session: Session, args: list[bytes]) -> bytes:
     """Remove all records with stamps up to the given one: ``store|all stamp``."""
     stamp = args[3]
     if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
-        raise CommandError("ERR no store is emptied of what is to be written in days to come; see to the nodes' clocks")
+        raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
     for store in meant(session, args[2]):
         store.apply_flush(int(stamp))
     if args[2] == b"all":
@@ -135,7 +135,7 @@ def meant(session: Session, which: bytes) -> Iterable[StoreLike]:
 
 share = container(
     SHARE,
-    "What a node answers of its own share of a store.",
+    "Internal commands that query a node's share of a store.",
     (share_count, share_keys, share_random, share_clock, share_flush),
     arity=-3,
     group=_GROUP,

@@ -27,7 +27,7 @@ _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"
 def _stores(session: Session) -> NamedStores:
     stores = session.server.stores
     if stores is None:
-        raise CommandError("ERR this node takes no part in the Raft group, which defines the stores")
+        raise CommandError("ERR this node is not in the Raft group, which defines the stores")
     return stores
 
 
@@ -77,7 +77,7 @@ def _request(args: list[bytes]) -> StoreRequest:
 _command = partial(command, group=_GROUP, since="7.0.0")
 
 
-@_command("hypercache.store|create", -3, _ADMIN, "Makes a store on every member.")
+@_command("hypercache.store|create", -3, _ADMIN, "Creates a store on every member.")
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     session.later = partial(_stores(session).create, _request(args))
@@ -93,7 +93,7 @@ def drop(session: Session, args: list[bytes]) -> None:
 def recover(session: Session, args: list[bytes]) -> None:
     """Accept the surviving replicas of a quorum store as complete: ``RECOVER name ACCEPT-LOSS``."""
     if args[3].upper() != b"ACCEPT-LOSS":
-        raise CommandError("ERR what was acknowledged may be lost by this; say so: HYPERCACHE.STORE RECOVER <name> ACCEPT-LOSS")
+        raise CommandError("ERR acknowledged writes may be lost; confirm with HYPERCACHE.STORE RECOVER <name> ACCEPT-LOSS")
     session.later = partial(_stores(session).recover, _name(args[2]))
 
 
@@ -152,14 +152,14 @@ store = container(
     usage=(
         "CREATE <name> [LEVEL async|quorum|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]]",
-        "    Make a store on every member.",
+        "    Create a store on every member.",
         "DROP <name>",
-        "    Drop a store, and all that is in it.",
+        "    Drop a store and its data.",
         "RECOVER <name> ACCEPT-LOSS",
-        "    Serve a store of level quorum again of which too many replicas are gone, with what is left.",
+        "    Resume a quorum store that has lost too many replicas, using the surviving data.",
         "LIST",
         "    Return the names of the stores.",
         "INFO <name>",
-        "    Return how a store was made, and what this node holds of it.",
+        "    Return a store's definition and its statistics on this node.",
     ),
 )

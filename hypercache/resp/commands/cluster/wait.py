@@ -101,7 +101,7 @@ class Copies:
             return
         self._querying.add(store)
         router = self._server.router
-        assert router is not None, "who has copies has a router"
+        assert router is not None, "a node with replicas has a router"
         wanted = max(waiter.wanted for waiter in waiters)
         counts: list[int] = []
 
@@ -162,7 +162,7 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     _COPIED,
     2,
     "readonly stale",
-    "Returns how many nodes have what this one has written, for another node.",
+    "Counts the replicas that have this node's writes, for another node.",
     group="server",
     between_nodes=True,
 )

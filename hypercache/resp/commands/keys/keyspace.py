@@ -27,9 +27,7 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "generic"
 _STEP_KEYS_COUNT: Final = 512
-_NOT_ALONE: Final = (
-    "ERR SWAPDB is not allowed in cluster mode: only a node by itself exchanges stores, those of level async that nothing is behind"
-)
+_NOT_ALONE: Final = "ERR SWAPDB is not allowed in cluster mode: it requires a standalone node and async stores without an origin"
 
 
 def _all(replies: list[bytes]) -> list[bytes]:

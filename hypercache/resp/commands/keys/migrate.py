@@ -152,7 +152,7 @@ class _Migration:
             elif self._rounds < _ROUNDS_MAX_COUNT:
                 self.start(changed)
             else:
-                self._end(error("ERR the keys change faster than they are sent: they are still here, and at the target"))
+                self._end(error("ERR the keys change faster than they are sent: they now exist both here and at the target"))
 
         for key in arrived:
             submit(self._session, batch_request({key: sent[key].mark}, [key], [[b"DEL", key]]), partial(removed, key))

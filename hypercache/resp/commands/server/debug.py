@@ -45,9 +45,9 @@ _NOT_ALLOWED: Final = (
 )
 _HELP: Final = (
     "CHANGE-REPL-ID, PAUSE-CRON <0|1>, QUICKLIST-PACKED-THRESHOLD <size>, REPLYBUFFER <what> <value>",
-    "    Accepted; there is nothing of the kind here.",
+    "    Accepted for compatibility.",
     "DIGEST",
-    "    Return a digest of all keys of this node, as Redis makes it.",
+    "    Return a Redis-compatible digest of all keys on this node.",
     "DIGEST-VALUE <key> [<key> ...]",
     "    Return the digests of values.",
     "ERROR <string>",
@@ -55,19 +55,19 @@ _HELP: Final = (
     "LOG <message>",
     "    Write to the log.",
     "OBJECT <key>",
-    "    Show what there is to know of a value.",
+    "    Show low-level information about a value.",
     "POPULATE <count> [<prefix>] [<size>]",
     "    Create <count> string keys named key:<num>.",
     "PROTOCOL <type>",
     "    Reply with a test value of a type: string, integer, double, bignum, null, array, set, map, attrib, push, ...",
     "RELOAD [NOSAVE] [NOFLUSH] [MERGE], LOADAOF",
-    "    Make all values anew from what is written of them.",
+    "    Serialize and reload all values.",
     "SET-ACTIVE-EXPIRE <0|1>",
-    "    Whether keys expire before somebody looks at them.",
+    "    Enable or disable the background expiry of keys.",
     "SET-DISABLE-DENY-SCRIPTS <0|1>",
-    "    Whether scripts may run the commands that are not for them.",
+    "    Allow or forbid noscript commands in scripts.",
     "SLEEP <seconds>",
-    "    Serve nobody for so long.",
+    "    Block the node for <seconds>.",
     "STRINGMATCH-LEN <pattern> <string>",
     "    Return whether a pattern matches.",
 )
@@ -139,7 +139,7 @@ def _populate(session: Session, args: list[bytes]) -> bytes:
     if not 0 <= count <= _POPULATED_MAX_COUNT or not 0 <= size <= session.server.value_max_bytes:
         raise CommandError("ERR value is out of range, must be positive")
     if not runs_at_once(session):
-        raise CommandError("ERR DEBUG POPULATE works on a node by itself")
+        raise CommandError("ERR DEBUG POPULATE requires a standalone node")
     store = session.store
     for number in range(count):
         key, value = b"%b:%d" % (prefix, number), b"value:%d" % number

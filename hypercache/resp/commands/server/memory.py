@@ -82,18 +82,18 @@ def memory_doctor(session: Session, args: list[bytes]) -> bytes:
     found = []
     if used > _SMALL_BYTES and peak > _PEAK_RATIO * used:
         found.append(
-            f"The stores have taken {human(peak)}, and take {human(used)} now: the process may keep what is free for a while."
+            f"The stores peaked at {human(peak)} and now use {human(used)}: the process may retain freed memory for a while."
         )
     if limit and used > 0.95 * limit:
-        found.append(f"The stores take {human(used)} of {human(limit)} (maxmemory): keys are evicted, or writes refused.")
+        found.append(f"The stores use {human(used)} of {human(limit)} (maxmemory): keys are evicted, or writes refused.")
     if ratio > _FRAGMENTATION_RATIO and wasted > _FRAGMENTED_BYTES:
-        found.append(f"The process has {ratio:.2f} times the memory that it needs: pieces that are free lie among others.")
+        found.append(f"The process has {ratio:.2f} times the memory that it needs: the heap is fragmented.")
     if client_bytes > _CLIENT_BYTES:
         found.append(
             f"Clients have {human(int(client_bytes))} in their buffers on average: some send too much at once, or do not read."
         )
     if not found:
-        found = ["The stores take little memory yet." if used < _SMALL_BYTES else "Nothing stands out."]
+        found = ["The stores use very little memory." if used < _SMALL_BYTES else "No memory issues detected."]
     return verbatim(session.resp, "".join(f"{line}\n" for line in found))
 
 

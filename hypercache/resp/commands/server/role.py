@@ -43,7 +43,7 @@ def _refuses_module(name: str, arity: int, summary: str, since: str = "4.0.0") -
 
     @command(f"module|{name}", arity, "admin noscript no_async_loading", summary, group=_GROUP, since=since)
     def refuse(session: Session, args: list[bytes]) -> bytes:
-        raise CommandError("ERR MODULE command not allowed. Plug-ins of a node are installed with it, not by its clients.")
+        raise CommandError("ERR MODULE command not allowed. Install plug-ins on the node instead.")
 
     return refuse
 

@@ -51,7 +51,7 @@ def _saving(session: Session, *modes: str) -> Saving:
     saving = session.server.saving
     if saving is None or saving.mode not in modes:
         mode = "none" if saving is None else saving.mode
-        raise CommandError(f'ERR this node makes none: persistence.mode = "{mode}"; it takes {" or ".join(modes)}')
+        raise CommandError(f'ERR not available with persistence.mode = "{mode}"; it requires {" or ".join(modes)}')
     return saving
 
 
@@ -118,7 +118,7 @@ def shutdown(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(SYNTAX_ERROR)
     saving = session.server.saving
     if saving is None:
-        raise CommandError("ERR this node is stopped by its process alone")
+        raise CommandError("ERR this node can only be stopped by its host process")
     if b"SAVE" in options:
         saving = _saving(session, "snapshot", "log")
     saving.shutdown(True if b"SAVE" in options else False if b"NOSAVE" in options else None)

@@ -179,7 +179,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
 def xreadgroup(session: Session, args: list[bytes]) -> bytes:
     """Deliver new entries to a consumer, or replay its pending entries. The engine does the blocking."""
     reading = _parse(args)
-    assert reading.group is not None, "that is checked"
+    assert reading.group is not None, "checked by the parser"
     wanted = []
     for key, given in _pairs(args, reading):
         value = own(session, key, Stream)

@@ -159,7 +159,7 @@ class _Search(msgspec.Struct):
 
     def find(self, value: SortedSet) -> list[tuple[float, float, bytes]]:
         """Return distance, score and member of each match, in the requested order."""
-        assert self.center is not None, "it was given"
+        assert self.center is not None, "the center was parsed"
         width, height = self.box or (None, None)
         shape = Shape(self.center, self.radius or 0.0, width, height)
         limit = self.count if self.any else 0
@@ -319,10 +319,10 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
 georadius = _radius(
     "georadius", "3.2.0", "Queries an index for members within a distance from a coordinate.", by_member=False, stores=True
 )
-georadius_ro = _radius("georadius_ro", "3.2.10", "Does as GEORADIUS, and stores nothing.", by_member=False, stores=False)
+georadius_ro = _radius("georadius_ro", "3.2.10", "Read-only variant of GEORADIUS.", by_member=False, stores=False)
 georadiusbymember = _radius(
     "georadiusbymember", "3.2.0", "Queries an index for members within a distance from a member.", by_member=True, stores=True
 )
 georadiusbymember_ro = _radius(
-    "georadiusbymember_ro", "3.2.10", "Does as GEORADIUSBYMEMBER, and stores nothing.", by_member=True, stores=False
+    "georadiusbymember_ro", "3.2.10", "Read-only variant of GEORADIUSBYMEMBER.", by_member=True, stores=False
 )

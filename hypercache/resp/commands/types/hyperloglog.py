@@ -112,7 +112,7 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
         registers[index] = max(registers[index], run)
     packed = hll.built(registers, 0, dense=True)
     if hll.registers_of(packed) != registers or abs(hll.counted(registers) / _SELF_TEST_COUNT - 1) > 3 * _ERROR:
-        raise CommandError("ERR the HyperLogLog of this node does not count as it should")
+        raise CommandError("ERR HyperLogLog self-test failed")
     return OK
 
 
@@ -120,7 +120,7 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
     "pfdebug",
     3,
     "write denyoom admin",
-    "Shows the registers of a HyperLogLog, or how they are kept.",
+    "Shows the registers or the encoding of a HyperLogLog.",
     keys=(2, 2, 1),
     access="RW access",
 )

@@ -424,7 +424,7 @@ def zmpop(session: Session, args: list[bytes]) -> bytes:
     "bzmpop",
     -5,
     "write blocking",
-    "Does as ZMPOP, or waits for members.",
+    "Blocking variant of ZMPOP.",
     keys=(0, 0, 0),
     since="7.0.0",
     find_keys=counted_keys(2),
