@@ -1,4 +1,4 @@
-"""Where a message came from, as its handler is told."""
+"""Context that is passed to a message handler with each message."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 
 
 class PeerContext(msgspec.Struct):
-    """Where a message came from.
+    """The origin and metadata of a received message.
 
     Attributes:
-        link: the link.
-        now_ms: when it was read, Unix milliseconds.
-        extension: what came with it in a version 0x02 frame.
-        stream: the stream it came on, None for the link's own.
+        link: the link that the message arrived on.
+        now_ms: when the message was read, in Unix milliseconds.
+        extension: the extension header of a version 0x02 frame.
+        stream: the stream that the message arrived on; None for the link's default stream.
     """
 
     link: PeerLink
@@ -31,12 +31,12 @@ class PeerContext(msgspec.Struct):
 
     @property
     def stamp(self) -> int:
-        """The message's stamp; 0 for none."""
+        """The message's stamp; 0 if it has none."""
         return self.extension.stamp if self.extension is not None else 0
 
     @property
     def trace(self) -> Trace | None:
-        """Where the request came from, where it is traced."""
+        """The request's trace context; None if it is not traced."""
         return self.extension.trace if self.extension is not None else None
 
     @property

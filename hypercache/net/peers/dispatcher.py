@@ -1,4 +1,4 @@
-"""What becomes of the frames of one read: requests go to their handlers, answers to who asked."""
+"""Frame dispatcher: passes requests to their handlers and responses to the pending requests."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ if TYPE_CHECKING:
     from hypercache.wire import Extension, Message
 
 _CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE))
-"""Types that are for the link itself."""
+"""Flow control and shutdown messages, which the link handles itself."""
 
-_OF_THE_LINK: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
+_LINK_TYPES: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
 _RAFT: Final = range(0x10, 0x1D)
-_TAKE_NO_TURN: Final = frozenset((ErrorCode.INVALID_VERSION, ErrorCode.CHECKSUM_MISMATCH, ErrorCode.MESSAGE_TOO_LARGE))
+_OUT_OF_BAND_CODES: Final = frozenset((ErrorCode.INVALID_VERSION, ErrorCode.CHECKSUM_MISMATCH, ErrorCode.MESSAGE_TOO_LARGE))
 
 
 class Dispatcher:
-    """Handles what one link receives.
+    """Dispatches the decoder events of one link.
 
     Attributes:
-        answering: its answers.
+        answering: sends the link's responses.
     """
 
-    __slots__ = ("_context", "_factory", "_heard_stranger", "_link", "_now_ms", "answering")
+    __slots__ = ("_context", "_factory", "_link", "_now_ms", "_served_unauthenticated", "answering")
 
     def __init__(self, link: PeerLink) -> None:
-        # What a context says of itself names the link's class, whose module needs this one.
+        # `PeerContext` is annotated with `PeerLink`, whose module imports this one.
         from hypercache.net.peers.context import PeerContext
 
         self._context = PeerContext
@@ -49,31 +49,31 @@ class Dispatcher:
         self._link = link
         self._factory = link.factory
         self._now_ms = 0
-        # A peer that need not authenticate for what it asked has been served: it is a base peer for good.
-        self._heard_stranger = False
+        # Set once an unauthenticated request has been served. The peer is then permanently a base peer.
+        self._served_unauthenticated = False
 
     @property
     def pending(self) -> int:
-        """How many answers are not ready, or wait for one that is not."""
+        """The number of responses that are not ready or are queued after one that is not."""
         return self.answering.pending
 
-    def dispatch(self, arrived: list[Any], now_ms: int) -> None:
-        """Handle the events of one read, until the link ends."""
+    def dispatch(self, received: list[Any], now_ms: int) -> None:
+        """Handle the events of one read. Stops early if the link ends."""
         self._now_ms = now_ms
         link = self._link
-        place = 0
-        while place < len(arrived) and not link.ended:
-            event = arrived[place]
+        index = 0
+        while index < len(received) and not link.ended:
+            event = received[index]
             kind = event.__class__
             if kind is tuple:
-                place = self._through_layers(arrived, place)
+                index = self._pass_to_layers(received, index)
                 continue
-            fault = FAULTS.get(kind)
-            if fault is not None:
-                found = fault(event)
-                self.answering.refuse(found, event.extension if kind is events.UnknownType else None)
-                if found.stream:
-                    link.streams.skipped(found.stream, found.size, told=found.exchange is not None)
+            error = FAULTS.get(kind)
+            if error is not None:
+                frame_error = error(event)
+                self.answering.refuse(frame_error, event.extension if kind is events.UnknownType else None)
+                if frame_error.stream:
+                    link.streams.skipped(frame_error.stream, frame_error.size, told=frame_error.exchange is not None)
             elif kind is events.Garbage:
                 self._factory.metrics.garbage_bytes += event.count
                 self._factory.reports.warn(
@@ -83,34 +83,34 @@ class Dispatcher:
                 self._factory.metrics.links_broken += 1
                 link.part(event.reason)
             elif kind is events.Extended:
-                place = self._run_of_extended(arrived, place)
+                index = self._dispatch_extended(received, index)
                 continue
             elif kind is events.PartArrived:
-                self._part_arrived(event)
+                self._fragment_received(event)
             else:
-                place = self._run(arrived, place)
+                index = self._run(received, index)
                 continue
-            place += 1
+            index += 1
 
-    # Layers
+    # Frame layers
 
-    def _through_layers(self, arrived: list[Any], place: int) -> int:
-        """Have the layers see a run of frames, of which what comes out is handled; return where the run ends."""
-        start = place
-        while place < len(arrived) and arrived[place].__class__ is tuple:
-            place += 1
+    def _pass_to_layers(self, received: list[Any], index: int) -> int:
+        """Pass consecutive raw frames to the layers, whose output is dispatched. Return the index after the last one."""
+        start = index
+        while index < len(received) and received[index].__class__ is tuple:
+            index += 1
         try:
-            self._link.layering.receive(arrived[start:place])
+            self._link.layering.receive(received[start:index])
         except WireError as error:
-            self.layers_failed(error, arrived[start][0])
-        return place
+            self.layers_failed(error, received[start][0])
+        return index
 
     def layers_failed(self, error: WireError, message_type: int = KeepAlive.TYPE) -> None:
-        """End the link for what a layer says of a frame."""
+        """Close the link because a layer rejected a frame."""
         link = self._link
         self._factory.metrics.links_broken += 1
         if isinstance(error, SignatureError):
-            # Whoever changed the frame must learn nothing, and the peer has not sent it.
+            # Send no error: an attacker must learn nothing, and the peer did not send this frame.
             self._factory.reports.error(
                 "a frame from {address} was changed on the way: {reason}", address=link.address, reason=str(error)
             )
@@ -119,61 +119,61 @@ class Dispatcher:
         link.part(str(error))
 
     def out_of_layers(self, frames: list[Any]) -> None:
-        """Handle frames that came up through the layers."""
+        """Decode and dispatch the frames that the layers passed up."""
         link = self._link
-        found = link.decoder.open_all(EXTENDED_VERSION if link.extended else BASE_VERSION, frames)
+        decoded = link.decoder.open_all(EXTENDED_VERSION if link.extended else BASE_VERSION, frames)
         if link.outgoing.batching:
-            self.dispatch(found, self._now_ms)
+            self.dispatch(decoded, self._now_ms)
             return
-        # A layer has held them back until now.
+        # Not inside a read: a layer delayed these frames.
         link.outgoing.batching = True
         try:
-            self.dispatch(found, int(self._factory.wall() * 1000))
+            self.dispatch(decoded, int(self._factory.wall() * 1000))
         finally:
             link.outgoing.batching = False
         link.outgoing.settle()
 
-    # Base peers, and the handshake
+    # Base peers and the handshake
 
-    def _run(self, arrived: list[Any], place: int) -> int:
-        """Take the messages of one type from ``place`` on; return where they end."""
+    def _run(self, received: list[Any], index: int) -> int:
+        """Handle consecutive version 0x01 messages of one type from ``index``. Return the index after the last one."""
         link = self._link
-        message = arrived[place]
+        message = received[index]
         message_type: int = message.TYPE
         if message_type in HANDSHAKE_TYPES and link.negotiation is not None:
             self._factory.metrics.meter(message_type).received += 1
-            if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING) and not self._heard_stranger:
+            if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING) and not self._served_unauthenticated:
                 link.negotiation.received(message, link.decoder.greeting)
             elif message_type == Hello.TYPE and not link.extended:
-                # Whose first frame is not Hello is a base peer for good (wire-protocol.md, section 4).
+                # A peer whose first frame is not Hello is permanently a base peer (wire-protocol.md, section 4).
                 self.answering.refuse(unknown_type(message_type))
             elif message_type in self._factory.router.answers:
                 self._factory.metrics.unexpected_answers += 1
             else:
                 self.answering.refuse(Fault(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
                 link.part("it says Hello again")
-            return place + 1
+            return index + 1
         if message_type == KeepAlive.TYPE:
             self._factory.metrics.meter(message_type).received += 1
-            return place + 1
+            return index + 1
         if link.state is not LinkState.CONNECTED and not self._admit(message):
-            return place + 1
+            return index + 1
         if link.extended and message_type in _CONTROL:
             self._control(message)
-            return place + 1
+            return index + 1
         exchanges = link.exchanges
         if message_type in self._factory.router.answers or exchanges.awaits(message_type):
             if message_type in (GenericError.TYPE, HashRingUpdate.TYPE):
-                self._answered(message)
-                return place + 1
-            return self._run_of_answers(arrived, place, message.__class__)
+                self._deliver_response(message)
+                return index + 1
+            return self._dispatch_responses(received, index, message.__class__)
         handler = self._handler(message_type, None)
         if handler is None:
-            return place + 1
-        return self._run_of_requests(arrived, place, message.__class__, handler)
+            return index + 1
+        return self._dispatch_requests(received, index, message.__class__, handler)
 
     def _admit(self, message: Message) -> bool:
-        """Decide what a link is over which something comes before the handshake is over; return whether that is handled."""
+        """Classify the peer when a message arrives before the handshake ends. Return whether to handle the message."""
         link = self._link
         if link.state is LinkState.CLOSING:
             return True
@@ -185,7 +185,7 @@ class Dispatcher:
             refusal = "it did not finish to authenticate"
         elif link.may_be_base:
             if link.dialled and link.negotiation is not None:
-                # It is a base peer for good, and must be dialled as one: this attempt waits for an answer to Hello.
+                # This is a base peer and must be redialled as one, because this attempt expects a response to Hello.
                 link.negotiation.fail(UnspokenError("it speaks before it has answered Hello"))
                 return False
             link.become_base()
@@ -193,8 +193,8 @@ class Dispatcher:
         else:
             handler = self._factory.router.handler_for(message.TYPE)
             if handler is not None and not handler.requires_auth:
-                # A word with a stranger, within the time that Hello may take.
-                self._heard_stranger = True
+                # Serve the unauthenticated request. The Hello timeout still applies.
+                self._served_unauthenticated = True
                 return True
             refusal = "it does not authenticate, and must"
         self.answering.refuse(Fault(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
@@ -203,113 +203,113 @@ class Dispatcher:
         link.part(refusal)
         return False
 
-    def _run_of_requests(self, arrived: list[Any], place: int, cls: type[Message], handler: Any) -> int:
-        """Handle requests of one type.
+    def _dispatch_requests(self, received: list[Any], index: int, cls: type[Message], handler: Any) -> int:
+        """Handle consecutive requests of one type. Return the index after the last one.
 
-        Frames come in runs of one type: the look-up, the clock and the counting are for the run. Most of a run is answered by the
-        same object ("done"), whose bytes are kept.
+        Frames usually arrive in batches of one type, so the handler lookup, the timing and the counters are per batch. Most
+        requests of a batch get the same response object ("done"), whose encoding is cached.
         """
         link, factory = self._link, self._factory
         handle = handler.handle
         context = self._context(link, self._now_ms)
         answering = self.answering
-        row, add = answering.turns.row, link.outgoing.frames.append
-        start = place
-        repeated = later = 0
+        queue, add = answering.turns.row, link.outgoing.frames.append
+        start = index
+        repeated = deferred = 0
         started = time.perf_counter()
-        while place < len(arrived) and not link.ended:
-            message = arrived[place]
+        while index < len(received) and not link.ended:
+            message = received[index]
             if message.__class__ is not cls:
                 break
-            place += 1
+            index += 1
             try:
-                answer = handle(context, message)
-                if answer is factory.last_answer and not row:
+                response = handle(context, message)
+                if response is factory.last_answer and not queue:
                     add(factory.last_frame)
                     repeated += 1
-                elif answer is not None:
+                elif response is not None:
                     repeated = factory.count_repeated(repeated)
-                    if answer.__class__ is Deferred:
-                        later += 1
-                    answering.answer(answer, cls.TYPE)
-            except Exception:  # noqa: BLE001 - a handler's bug is its own; the peer hears that there was one
+                    if response.__class__ is Deferred:
+                        deferred += 1
+                    answering.answer(response, cls.TYPE)
+            except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
                 repeated = factory.count_repeated(repeated)
                 answering.answer(answering.internal_error(cls.TYPE), cls.TYPE)
         factory.count_repeated(repeated)
-        factory.metrics.meter(cls.TYPE).handled(place - start, time.perf_counter() - started, later)
-        return place
+        factory.metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        return index
 
     def _handler(self, message_type: int, extension: Extension | None) -> Any | None:
-        """Return who takes a type; where nobody does or may, tell the peer."""
+        """Return the handler for a type. If there is none or the peer is not authorized, send an error and return None."""
         handler = self._factory.router.handler_for(message_type)
-        fault: Fault | None = None
+        error: Fault | None = None
         if message_type in _RAFT and not self._link.member:
-            fault = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
+            error = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
         elif handler is None:
-            fault = unknown_type(message_type)
+            error = unknown_type(message_type)
         elif handler.requires_auth and not self._link.decoder.authenticated:
-            fault = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
-        if fault is not None:
+            error = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
+        if error is not None:
             self._factory.metrics.meter(message_type).received += 1
-            self.answering.refuse(fault, extension)
+            self.answering.refuse(error, extension)
             return None
         return handler
 
-    def _run_of_answers(self, arrived: list[Any], place: int, cls: type[Message]) -> int:
-        """Give answers of one type to who asked; those that nobody asked for are dropped and counted."""
-        start = place
+    def _dispatch_responses(self, received: list[Any], index: int, cls: type[Message]) -> int:
+        """Deliver consecutive responses of one type. Unexpected responses are dropped and counted."""
+        start = index
         message_type = cls.TYPE
-        answer = self._link.exchanges.answer_in_order
+        response = self._link.exchanges.answer_in_order
         dropped = 0
-        while place < len(arrived) and not self._link.ended:
-            message = arrived[place]
+        while index < len(received) and not self._link.ended:
+            message = received[index]
             if message.__class__ is not cls:
                 break
-            place += 1
-            if not answer(message, message_type):
+            index += 1
+            if not response(message, message_type):
                 dropped += 1
         metrics = self._factory.metrics
-        metrics.meter(message_type).received += place - start
+        metrics.meter(message_type).received += index - start
         metrics.unexpected_answers += dropped
-        return place
+        return index
 
-    def _answered(self, answer: Message) -> None:
-        """Give one answer to who asked; an error takes the place of any."""
+    def _deliver_response(self, response: Message) -> None:
+        """Deliver one response. A GenericError matches a request of any type."""
         metrics = self._factory.metrics
-        meter = metrics.meter(answer.TYPE)
+        meter = metrics.meter(response.TYPE)
         meter.received += 1
-        answer_type = answer.TYPE
-        if isinstance(answer, GenericError):
+        response_type = response.TYPE
+        if isinstance(response, GenericError):
             meter.errors += 1
-            if answer.error_code in _TAKE_NO_TURN or self._link.extended:
-                self._factory.reports.warn("{address} reports: {text}", address=self._link.address, text=answer.message)
+            if response.error_code in _OUT_OF_BAND_CODES or self._link.extended:
+                self._factory.reports.warn("{address} reports: {text}", address=self._link.address, text=response.message)
                 return
-            answer_type = 0
-        if not self._link.exchanges.answer_in_order(answer, answer_type):
+            response_type = 0
+        if not self._link.exchanges.answer_in_order(response, response_type):
             metrics.unexpected_answers += 1
 
     # Extended peers
 
-    def _run_of_extended(self, arrived: list[Any], place: int) -> int:
-        """Handle version 0x02 messages of one type, requests or answers; return where they end."""
+    def _dispatch_extended(self, received: list[Any], index: int) -> int:
+        """Handle consecutive version 0x02 requests or responses of one type. Return the index after the last one."""
         link, factory, answering = self._link, self._factory, self.answering
         metrics = factory.metrics
         if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING):
-            # The frame cannot be meant for a link that has agreed on nothing.
+            # Version 0x02 frames are invalid until the handshake has negotiated that version.
             assert link.negotiation is not None
             link.negotiation.fail(LinkLostError("a version 0x02 frame came before the handshake was over"))
-            return place + 1
-        cls = arrived[place].message.__class__
-        start = place
+            return index + 1
+        cls = received[index].message.__class__
+        start = index
         handler: Any = None
         started = time.perf_counter()
         add = link.outgoing.frames.append
-        repeated = later = 0
-        while place < len(arrived) and not link.ended:
-            event = arrived[place]
+        repeated = deferred = 0
+        while index < len(received) and not link.ended:
+            event = received[index]
             if event.__class__ is not events.Extended or event.message.__class__ is not cls:
                 break
-            place += 1
+            index += 1
             message, extension = event.message, event.extension
             exchange = extension.exchange
             if extension.reply:
@@ -319,13 +319,13 @@ class Dispatcher:
                 continue
             stream: Stream | None = None
             if extension.stream:
-                stream = self._arrived_on_stream(event)
+                stream = self._receive_on_stream(event)
                 if stream is None:
                     continue
             if handler is None:
-                if cls.TYPE in _OF_THE_LINK or cls.TYPE in factory.router.answers:
-                    self._unhandled(message)
-                    # Errors count themselves.
+                if cls.TYPE in _LINK_TYPES or cls.TYPE in factory.router.answers:
+                    self._handle_link_message(message)
+                    # `_deliver_response` has already counted a GenericError.
                     start += cls is GenericError
                     if stream is not None:
                         stream.consumed(event.size)
@@ -339,43 +339,43 @@ class Dispatcher:
             try:
                 context = self._context(link, self._now_ms, extension, stream)
                 if extension.trace is None or factory.tracer is None:
-                    answer = handler.handle(context, message)
+                    response = handler.handle(context, message)
                 else:
-                    answer = factory.tracer.serve(handler.handle, context, message)
+                    response = factory.tracer.serve(handler.handle, context, message)
             except TraceLoopError as loop:
-                # The request has passed this node already: it is refused, and the link stays.
+                # The request has already passed through this node. Reject it, but keep the link.
                 answering.refuse(Fault(cls.TYPE, loop.code, f"malformed message: {loop}"), extension)
-                answer = None
-            except Exception:  # noqa: BLE001 - a handler's bug is its own; the peer hears that there was one
-                answer = answering.internal_error(cls.TYPE, extension=extension)
-            if answer is None:
+                response = None
+            except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+                response = answering.internal_error(cls.TYPE, extension=extension)
+            if response is None:
                 pass
-            elif answer is answering.last_payload_of:
+            elif response is answering.last_payload_of:
                 add(
                     (
-                        answer.TYPE,
+                        response.TYPE,
                         PLAIN_HEAD + answering.last_payload if exchange is None else reply_head(exchange) + answering.last_payload,
                     )
                 )
                 repeated += 1
-            elif answer.__class__ is Deferred:
-                later += 1
+            elif response.__class__ is Deferred:
+                deferred += 1
                 repeated = answering.count_repeated(repeated)
                 answering.reply_later(
-                    answer, cls.TYPE, extension, partial(stream.consumed, event.size) if stream is not None else None
+                    response, cls.TYPE, extension, partial(stream.consumed, event.size) if stream is not None else None
                 )
                 continue
             else:
                 repeated = answering.count_repeated(repeated)
-                answering.reply(answer, cls.TYPE, extension)
+                answering.reply(response, cls.TYPE, extension)
             if stream is not None:
                 stream.consumed(event.size)
         answering.count_repeated(repeated)
-        metrics.meter(cls.TYPE).handled(place - start, time.perf_counter() - started, later)
-        return place
+        metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        return index
 
-    def _part_arrived(self, event: events.PartArrived) -> None:
-        """Take a part of a message, and handle the message with its last one."""
+    def _fragment_received(self, event: events.PartArrived) -> None:
+        """Buffer a fragment, and dispatch the message when its last fragment arrives."""
         link, extension = self._link, event.extension
         if link.state is not LinkState.CONNECTED:
             return
@@ -383,13 +383,13 @@ class Dispatcher:
             stream = link.streams.arrived(extension.stream, event.size)
             if stream is None:
                 return
-            # It is counted from here on by what all links hold of such messages.
+            # From here on the fragment counts against the reassembly budget that all links share.
             stream.consumed(event.size)
         try:
-            whole = link.arrivals.take(event)
+            complete = link.arrivals.take(event)
         except BusyError as error:
             if extension.reply and extension.exchange is not None:
-                # What was asked may have been done: only its answer finds no room.
+                # The request may have been executed; only its response does not fit.
                 link.exchanges.refuse(extension.exchange, DeadlineError(str(error)))
             else:
                 self.answering.refuse(Fault(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
@@ -398,25 +398,25 @@ class Dispatcher:
             self.answering.refuse(Fault(event.type, error.code, f"malformed message: {error}"), extension)
             link.part(str(error))
         else:
-            if whole is not None:
-                self._run_of_extended([whole], 0)
+            if complete is not None:
+                self._dispatch_extended([complete], 0)
 
-    def _arrived_on_stream(self, event: events.Extended) -> Stream | None:
-        """Return the stream of a message that its type's handler is to take; None where it is dropped, or taken already."""
+    def _receive_on_stream(self, event: events.Extended) -> Stream | None:
+        """Return the message's stream if the type's handler should get it; None if it was dropped or the stream took it."""
         message, extension = event.message, event.extension
         stream = self._link.streams.arrived(extension.stream, event.size)
         if stream is None:
             if extension.exchange is not None:
-                fault = Fault(message.TYPE, ErrorCode.RATE_LIMITED, "its stream is over, or was not taken")
-                self.answering.refuse(fault, extension)
+                error = Fault(message.TYPE, ErrorCode.RATE_LIMITED, "its stream is over, or was not taken")
+                self.answering.refuse(error, extension)
             return None
         return None if stream.received(message, event.size) else stream
 
-    def _unhandled(self, message: Message) -> None:
-        """Take a message that is for the link itself."""
+    def _handle_link_message(self, message: Message) -> None:
+        """Handle a version 0x02 message that has no handler: a link-level message or a stray response."""
         message_type = message.TYPE
         if message_type == GenericError.TYPE:
-            self._answered(message)
+            self._deliver_response(message)
         elif message_type in _CONTROL:
             self._control(message)
         elif message_type in self._factory.router.answers:

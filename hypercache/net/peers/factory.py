@@ -1,4 +1,4 @@
-"""The peers of a node: what their links share; `hypercache.net.peers.protocol` has the link."""
+"""`PeerFactory`, the Twisted factory of node-to-node links. The protocol is in `hypercache.net.peers.protocol`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ _log = Logger()
 
 
 class LinkSettings(msgspec.Struct, frozen=True):
-    """What bounds a link; the names are the configuration's."""
+    """Limits and timeouts of a link, named as in the configuration."""
 
     max_frame: int
     resync_bytes_max: int
@@ -69,22 +69,23 @@ class LinkSettings(msgspec.Struct, frozen=True):
 
 
 class PeerFactory(Factory):
-    """What all links of a node share.
+    """Builds a `PeerLink` per connection, and holds the state that all links of a node share.
 
     Args:
-        layers: `IFrameLayerFactory` objects: what links are made of where both sides have it.
+        layers: `IFrameLayerFactory` objects. A link uses a layer if both sides support it.
 
     Attributes:
-        terms: on what terms links are made; None, and every peer is a base peer.
-        accepting: whether connections are taken; a node does so when its terms are known.
-        tracer: serves the requests that are traced; None, and none are.
-        numbers: of the requests over all links.
-        parts: what all links hold of messages that arrive in parts.
-        reports: where faults are logged that any peer can cause.
-        links: those that are open, in their order.
-        before_answers: called when all of a read is handled, before its answers are written.
-        after_read: called after each read, before its answers are written.
-        last_answer, last_frame: the answer that was encoded last for a base peer, and its bytes.
+        terms: the handshake policy. If None, every peer is a base peer.
+        accepting: whether incoming connections are accepted. A node accepts them once its handshake policy is set.
+        tracer: handles traced requests; None disables tracing.
+        numbers: allocates request numbers for all links.
+        parts: the reassembly budget for fragmented messages, shared by all links.
+        reports: rate-limited log for errors that any peer can trigger.
+        links: the open links, oldest first.
+        before_answers: called when a read has been fully dispatched, before its responses are written.
+        after_read: called after each read, before its responses are written.
+        last_answer: the response most recently encoded for a base peer.
+        last_frame: the encoding of that response.
     """
 
     noisy = False
@@ -116,24 +117,24 @@ class PeerFactory(Factory):
         self.links: dict[PeerLink, None] = {}
         self.before_answers: Callable[[], None] = _nothing
         self.after_read: Callable[[], None] = _nothing
-        # Those that shake hands, the oldest first; those that peers opened and that may be no member's.
+        # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
-        self._guests: set[PeerLink] = set()
+        self._non_members: set[PeerLink] = set()
         self.last_answer: Message = KeepAlive()
         self.last_frame = b""
-        # Behind a look at the sockets: where this node itself was held up, what came in time waits there.
-        self._sweep = Duty(lambda: clock.callLater(0, self._check_times), clock)
+        # Check timeouts only after the next poll: if this node stalled, data that arrived in time is still in the sockets.
+        self._sweep = Duty(lambda: clock.callLater(0, self._check_timeouts), clock)
 
     def logPrefix(self) -> str:
         """Return the port's name for log lines."""
         return "cluster"
 
     def buildProtocol(self, addr: IAddress | None) -> PeerLink | None:
-        """Return the link of a connection that a peer opened; None, which closes it, where none is taken."""
+        """Return a link for an incoming connection. While not `accepting`, return None, which closes the connection."""
         return PeerLink(self, dialled=False) if self.accepting else None
 
     def decoder(self) -> Decoder:
-        """Return the decoder of a new link."""
+        """Create the frame decoder for a new link."""
         settings = self.settings
         return Decoder(
             self.router.schema,
@@ -143,43 +144,43 @@ class PeerFactory(Factory):
         )
 
     def count_repeated(self, count: int) -> int:
-        """Count answers that were sent as `last_frame` again; return 0, the count of those to come."""
+        """Count responses that reused `last_frame`. Return 0, the caller's new count."""
         if count:
             self.metrics.meter(self.last_answer.TYPE).sent += count
         return 0
 
     def opened(self, link: PeerLink) -> None:
-        """Watch over a link."""
+        """Register a link and start checking its timeouts."""
         self.links[link] = None
         self._sweep.start(_SWEEP_SECONDS, now=False)
 
     def closed(self, link: PeerLink) -> None:
-        """Forget a link."""
+        """Unregister a link."""
         self.links.pop(link, None)
         self._handshakes.pop(link, None)
-        self._guests.discard(link)
+        self._non_members.discard(link)
         if not self.links:
             self._sweep.stop()
 
     def changed(self, link: PeerLink) -> None:
-        """Take note of a link's new state; of those that shake hands, and of those of no member, there are so many at most."""
-        most = self.settings.handshakes_max
+        """Track a link's new state. Links in the handshake and non-member links are each limited to ``handshakes_max``."""
+        limit = self.settings.handshakes_max
         if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING):
             self._handshakes[link] = None
-            if len(self._handshakes) > most:
+            if len(self._handshakes) > limit:
                 oldest, _ = self._handshakes.popitem(last=False)
                 self._drop(oldest, "too many links shake hands, and it is the oldest")
         else:
             self._handshakes.pop(link, None)
         if link.state is not LinkState.CONNECTED or link.dialled:
-            self._guests.discard(link)
+            self._non_members.discard(link)
             return
-        self._guests.add(link)
-        if len(self._guests) > most:
-            self._guests = {guest for guest in self._guests if not guest.member}
-        if len(self._guests) > most:
+        self._non_members.add(link)
+        if len(self._non_members) > limit:
+            self._non_members = {other for other in self._non_members if not other.member}
+        if len(self._non_members) > limit:
             self._drop(
-                min(self._guests, key=attrgetter("last_heard")), "too many links are no member's, and it is silent for longest"
+                min(self._non_members, key=attrgetter("last_heard")), "too many links are no member's, and it is silent for longest"
             )
 
     def _drop(self, link: PeerLink, reason: str) -> None:
@@ -187,19 +188,19 @@ class PeerFactory(Factory):
         link.cut(reason)
 
     def renew(self, link: PeerLink) -> None:
-        """Take note that a link's credentials end soon."""
+        """Notify the handshake policy that a link's credentials expire soon."""
         if self.terms is not None:
             self.terms.renew(link)
 
-    def _check_times(self) -> None:
+    def _check_timeouts(self) -> None:
         now, wall = self.clock.seconds(), self.wall()
         for link in list(self.links):
             try:
                 link.check_time(now, wall)
-            except Exception:  # noqa: BLE001 - a fault at one link must not end the watch over all
+            except Exception:  # noqa: BLE001 - an error on one link must not stop the checks of the others
                 _log.failure("the times of the link to {address} cannot be looked after", address=link.address)
                 link.cut("its times cannot be looked after")
 
 
 def _nothing() -> None:
-    """Do nothing after a read."""
+    """Do nothing; the default for the read hooks."""

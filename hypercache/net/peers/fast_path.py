@@ -1,7 +1,7 @@
-"""Frames that compiled code takes off a link, and what it asks of the link meanwhile (`hypercache/core/peers/receiver.pxi`).
+"""Python side of the compiled receive path of a link (`hypercache/core/peers/receiver.pxi`).
 
-It takes them of members and of base peers, while nothing works on the link's frames, and leaves the others in their places to
-`PeerLink.receive`, which does the same with all.
+The compiled core handles common frames from members and base peers, provided that the link has no frame layers. It passes all other
+frames, in order, to `PeerLink.receive`, which can handle every frame.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _log = Logger()
 
 
 class Taking:
-    """The side of a link that compiled code sees.
+    """The interface through which the compiled core accesses a link.
 
     Attributes:
         peer: the link.
-        answering: its answers.
-        line: takes the frames, and makes some.
+        answering: sends the link's responses.
+        line: the compiled connection, which decodes frames and encodes some.
     """
 
     REPLY: Final = CommandReply
@@ -56,39 +56,39 @@ class Taking:
         self.line: Any = PeerLine(self)
         transport = link.transport
         is_socket = isinstance(transport, DirectSend) and link.factory.wall is time.time
-        # What reads the socket in compiled code, too; None where there is none, or anything stands before it.
+        # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.
         self._door: Any = getattr(transport.reactor, "door", None) if is_socket else None
 
     def feed(self, data: bytes) -> None:
-        """See to what was read; what comes next is read in compiled code, where that may be."""
+        """Handle received bytes, and let the compiled event loop do the next reads if possible."""
         if self._door is not None and self.peer.reading:
-            # Before anything is done that ends the reading: that takes this back.
+            # Register first: handling the data may pause reading, which undoes the registration.
             self._door.open_peer(self.peer.transport.fileno(), self.line)
         self.line.feed(data, int(self._factory.wall() * 1000))
 
     def failed(self, error: BaseException) -> None:
-        """End the link for a bug, which must not take the others along."""
+        """Log an unexpected exception and abort this link, so that other links are unaffected."""
         _log.failure("the link to {address} failed", Failure(error), address=self.peer.address)
         self.peer.transport.abortConnection()
 
     def hears(self) -> bool:
-        """Say whether frames may be taken."""
+        """Return whether the compiled core may handle frames now."""
         link = self.peer
-        # A base peer's answers leave in their order, and its faults count until a sound frame is decoded.
-        may = link.member if link.extended else not (self.answering.pending or self._decoder.has_faults)
-        return may and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
+        # Responses to a base peer must stay in order, and its error count resets only when the decoder sees a valid frame.
+        allowed = link.member if link.extended else not (self.answering.pending or self._decoder.has_faults)
+        return allowed and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
 
     def lacking(self) -> int:
-        """Return how many bytes are missing of a frame that was begun elsewhere, or of its header; 0 where none was."""
-        held = self._decoder.pending_bytes
-        return held and (self._decoder.awaited_bytes or HEADER_BYTES) - held
+        """Return how many bytes the Python decoder needs to complete its partial frame or header; 0 if it has none."""
+        buffered = self._decoder.pending_bytes
+        return buffered and (self._decoder.awaited_bytes or HEADER_BYTES) - buffered
 
     def changed(self) -> None:
-        """Have told what a message has changed, if somebody wants to hear of it."""
+        """Run the `after_read` hook, which sends out the changes that a message made."""
         self._factory.after_read()
 
     def answer(self, answer: Any, message_type: int, exchange: int) -> None:
-        """Answer a request with what its handler has returned; None where it has raised something."""
+        """Send a handler's result as the response. None means that the handler raised an exception."""
         extension = Extension(exchange)
         if answer is None:
             answer = self.answering.internal_error(message_type, extension=extension)
@@ -101,5 +101,5 @@ class Taking:
 
 
 def taking_for(link: PeerLink, answering: Answering) -> Taking | None:
-    """Return what has frames of a link taken in compiled code; None where there is none."""
+    """Return the fast path for a link, or None without the compiled core."""
     return Taking(link, answering) if COMPILED else None

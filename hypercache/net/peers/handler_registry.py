@@ -1,4 +1,4 @@
-"""From message type to handler."""
+"""Registry that maps message types to handlers."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 
 
 class Router:
-    """The handlers of a node.
+    """The message handlers of a node.
 
     Args:
         handlers: objects that provide `IMessageHandler`.
 
     Attributes:
-        answers: the types that only ever answer: nobody handles them, and who asked gets them.
+        answers: the response-only types. They have no handler and are delivered to the pending request.
 
     Raises:
-        SchemaError: two handlers take the same type.
+        SchemaError: two handlers have the same type.
     """
 
     def __init__(self, schema: Schema, handlers: Iterable[Any] = ()) -> None:
@@ -37,10 +37,10 @@ class Router:
             self.add(handler)
 
     def add(self, handler: Any) -> None:
-        """Add a handler.
+        """Register a handler.
 
         Raises:
-            SchemaError: its type has one already.
+            SchemaError: its type already has a handler.
         """
         verifyObject(IMessageHandler, handler)
         if handler.message_type in self._handlers:
@@ -49,5 +49,5 @@ class Router:
         self.answers -= {handler.message_type}
 
     def handler_for(self, message_type: int) -> Any | None:
-        """Return the handler of a type, None where nobody takes it."""
+        """Return the handler for a type, or None."""
         return self._handlers.get(message_type)

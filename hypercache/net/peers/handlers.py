@@ -1,4 +1,4 @@
-"""What members tell and nobody answers."""
+"""Handler for one-way messages between members."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class ToldHandler:
-    """Gives each taker one type of message, with the link that it came over; who is no member has nothing to say."""
+    """Passes each message of one type, with its link, to callbacks. Messages from non-members are ignored."""
 
     requires_auth = True
 
-    def __init__(self, told: type[Message], *takers: Callable[[Any, Any], None]) -> None:
-        self.message_type = told.TYPE
-        self._takers = takers
+    def __init__(self, message_class: type[Message], *callbacks: Callable[[Any, Any], None]) -> None:
+        self.message_type = message_class.TYPE
+        self._callbacks = callbacks
 
     def handle(self, context: PeerContext, message: Any) -> None:
-        """Take it."""
+        """Call the callbacks if the sender is a member."""
         if context.member:
-            for take in self._takers:
-                take(context.link, message)
+            for callback in self._callbacks:
+                callback(context.link, message)

@@ -1,4 +1,4 @@
-"""How two nodes come to trust a link: Hello, HelloReply, and where the provider wants them, AuthProof and AuthResult."""
+"""Link handshake: Hello and HelloReply, then AuthProof and AuthResult if the auth provider requires proofs."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ HANDSHAKE_TYPES: Final = frozenset((Hello.TYPE, HelloReply.TYPE, AuthProof.TYPE,
 
 
 class UnspokenError(PassingError):
-    """The peer does not know Hello: it is a base peer."""
+    """The peer does not support Hello, so it is a base peer."""
 
 
 class Terms(Protocol):
-    """On what terms a node lets others link with it; the cluster's membership knows.
+    """Decides which peers may link with this node. Implemented by the cluster membership.
 
     Attributes:
-        provider: its `IAuthProvider`.
-        failure_delay: seconds before a failed authentication is answered.
-        wall: returns Unix seconds.
+        provider: the node's `IAuthProvider`.
+        failure_delay: seconds to wait before responding to a failed authentication.
+        wall: returns the Unix time in seconds.
     """
 
     provider: Any
@@ -41,82 +41,92 @@ class Terms(Protocol):
     wall: Callable[[], float]
 
     def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
-        """Return this node's greeting."""
+        """Build this node's Hello or HelloReply."""
         ...
 
     def judge(self, link: PeerLink, greeting: Hello | HelloReply) -> str | None:
-        """Return why the link cannot be, by what the peer says of itself; None where it can."""
+        """Check the peer's greeting. Return the reason to reject the link, or None to continue."""
         ...
 
     def renew(self, link: PeerLink) -> None:
-        """Take note that the credentials of a link end soon."""
+        """Handle a link whose credentials expire soon."""
         ...
 
     def settle(self, link: PeerLink) -> str | None:
-        """Return why the link of a peer that is who it says must not stay; None where it stays."""
+        """Decide whether to keep the link of an authenticated peer. Return the reason to close it, or None."""
         ...
 
 
 class Negotiation:
     """One side of the handshake of one link."""
 
-    __slots__ = ("_authentication", "_doubt", "_hello", "_hello_frame", "_link", "_outcome", "_reply", "_reply_frame", "_terms")
+    __slots__ = (
+        "_authentication",
+        "_hello",
+        "_hello_frame",
+        "_link",
+        "_outcome",
+        "_policy",
+        "_rejection",
+        "_reply",
+        "_reply_frame",
+    )
 
-    def __init__(self, link: PeerLink, terms: Terms) -> None:
+    def __init__(self, link: PeerLink, policy: Terms) -> None:
         self._link = link
-        self._terms = terms
+        self._policy = policy
         self._hello: Any = None
         self._hello_frame = b""
         self._reply: Any = None
         self._reply_frame = b""
         self._authentication: Any = None
-        # Why the peer will be refused once it has shown its proof.
-        self._doubt: str | None = None
+        # Why the peer will be rejected once it has sent its proof.
+        self._rejection: str | None = None
         self._outcome: Deferred[None] | None = None
 
     @property
     def greeting(self) -> Hello | HelloReply | None:
-        """What the peer said of itself; None while it has said nothing."""
+        """The peer's Hello or HelloReply; None until it arrives."""
         greeting: Hello | HelloReply | None = self._reply if self._link.dialled else self._hello
         return greeting
 
     @property
     def said(self) -> Hello | HelloReply | None:
-        """What this node said of itself; None while it has said nothing."""
+        """This node's Hello or HelloReply; None until it is sent."""
         said: Hello | HelloReply | None = self._hello if self._link.dialled else self._reply
         return said
 
     def start(self) -> Deferred[None]:
-        """Say Hello over a link that this side dialled.
+        """Send Hello on an outgoing link.
 
         Returns:
-            Fires when the link is connected; fails with `UnspokenError` where the peer knows no Hello, with `LinkLostError` or
-            `AuthenticationError` where there can be no link.
+            A Deferred that fires when the link is connected. It fails with `UnspokenError` if the peer does not support Hello, and
+            with `LinkLostError` or `AuthenticationError` if the handshake fails.
         """
         self._outcome = Deferred()
-        self._hello = self._terms.hello(Hello, self._terms.provider.key_id())
+        self._hello = self._policy.hello(Hello, self._policy.provider.key_id())
         self._hello_frame = self._hello.encode_frame()
         self._link.send_frame(self._hello_frame, Hello.TYPE)
         return self._outcome
 
     def received(self, message: Message, frame: bytes) -> None:
-        """Take a message of the handshake, and its frame as sent."""
+        """Handle a handshake message. ``frame`` is its encoding as received."""
         state = self._link.state
-        # Only base peers are resynchronised with (wire-protocol.md, section 2).
+        # Resynchronisation is only for base peers (wire-protocol.md, section 2).
         self._link.decoder.strict = True
         if isinstance(message, Hello) and state is LinkState.HANDSHAKING and not self._link.dialled:
-            self._greeted(message, frame)
+            self._on_hello(message, frame)
         elif isinstance(message, HelloReply) and state is LinkState.HANDSHAKING and self._hello is not None:
-            self._answered(message, frame)
+            self._on_hello_reply(message, frame)
         elif isinstance(message, AuthProof) and state is LinkState.AUTHENTICATING and not self._link.dialled:
-            self._challenged(message)
+            self._on_auth_proof(message)
         elif isinstance(message, AuthResult) and state is LinkState.AUTHENTICATING and self._link.dialled:
-            self._judged(message)
+            self._on_auth_result(message)
         else:
             self.fail(LinkLostError(f"{type(message).__name__} came out of turn"))
 
     def refused(self, error: GenericError) -> None:
-        """Take an error that came while this side waits."""
+        """Handle a GenericError received during the handshake."""
         if self._link.state is LinkState.AUTHENTICATING or error.error_code == ErrorCode.NOT_AUTHORIZED:
             self.fail(AuthenticationError(f"the peer refuses to authenticate this node (0x{error.error_code:04x})"))
         elif error.error_code == ErrorCode.UNKNOWN_MESSAGE_TYPE:
@@ -125,7 +135,7 @@ class Negotiation:
             self.fail(LinkLostError(f"it answers Hello with the error 0x{error.error_code:04x}: {error.message}"))
 
     def expired(self) -> None:
-        """The state's time is over."""
+        """Fail the handshake because the current state timed out."""
         if self._link.state is LinkState.AUTHENTICATING:
             self.fail(AuthenticationError("it did not authenticate in time"))
         elif self._link.dialled and self._outcome is not None:
@@ -134,97 +144,97 @@ class Negotiation:
             self.fail(LinkLostError("it did not say Hello in time"))
 
     def fail(self, error: Exception) -> None:
-        """End the link for a reason."""
+        """Close the link and fail the handshake with ``error``."""
         link = self._link
         if isinstance(error, AuthenticationError):
             link.factory.metrics.auth_failures += 1
             link.factory.reports.error("authentication with {address} failed: {reason}", address=link.address, reason=str(error))
         link.lose(str(error), fault=isinstance(error, AuthenticationError))
-        self._settle_outcome(error)
+        self._fire_outcome(error)
 
     def lost(self, reason: str) -> None:
-        """The connection is gone."""
+        """Fail the handshake because the connection was lost."""
         if self._reply is None:
-            self._settle_outcome(UnspokenError(f"it closed the connection at Hello: {reason}"))
+            self._fire_outcome(UnspokenError(f"it closed the connection at Hello: {reason}"))
         else:
-            self._settle_outcome(PassingError(f"the connection was closed during the handshake: {reason}"))
+            self._fire_outcome(PassingError(f"the connection was closed during the handshake: {reason}"))
 
-    # The listener
+    # Accepting side
 
-    def _greeted(self, hello: Hello, frame: bytes) -> None:
+    def _on_hello(self, hello: Hello, frame: bytes) -> None:
         self._hello, self._hello_frame = hello, frame
-        terms, link = self._terms, self._link
-        refusal = terms.judge(link, hello)
-        self._reply = terms.hello(HelloReply, hello.key_id)
+        policy, link = self._policy, self._link
+        refusal = policy.judge(link, hello)
+        self._reply = policy.hello(HelloReply, hello.key_id)
         self._reply_frame = self._reply.encode_frame()
-        # The reply goes out in any case: from it the dialler learns why this is no peer for it.
+        # Reply even when rejecting: the reply shows the dialling side why the nodes cannot link.
         link.send_frame(self._reply_frame, HelloReply.TYPE)
         if refusal is not None:
             self.fail(LinkLostError(refusal))
             return
         try:
-            self._authentication = terms.provider.authenticate(self._handshake())
+            self._authentication = policy.provider.authenticate(self._handshake())
         except AuthenticationError as error:
-            self._doubt = str(error)
-        if terms.provider.proves:
+            self._rejection = str(error)
+        if policy.provider.proves:
             link.machine.challenge()
-        elif self._doubt is not None:
-            self._refuse(self._doubt, GenericError(ErrorCode.NOT_AUTHORIZED, 0, "not authorized"))
+        elif self._rejection is not None:
+            self._refuse(self._rejection, GenericError(ErrorCode.NOT_AUTHORIZED, 0, "not authorized"))
         else:
-            self._trust()
+            self._complete()
 
-    def _challenged(self, proof: AuthProof) -> None:
-        doubt = self._doubt
-        if doubt is None and not self._authentication.verify(proof.proof):
-            doubt = "its proof is wrong: another key, or the greeting was changed on the way"
-        if doubt is not None:
-            self._refuse(doubt, AuthResult(Status.ERROR, ErrorCode.NOT_AUTHORIZED, bytes(PROOF_BYTES)))
+    def _on_auth_proof(self, proof: AuthProof) -> None:
+        rejection = self._rejection
+        if rejection is None and not self._authentication.verify(proof.proof):
+            rejection = "its proof is wrong: another key, or the greeting was changed on the way"
+        if rejection is not None:
+            self._refuse(rejection, AuthResult(Status.ERROR, ErrorCode.NOT_AUTHORIZED, bytes(PROOF_BYTES)))
             return
         self._link.send_frame(AuthResult(Status.SUCCESS, 0, self._authentication.proof).encode_frame(), AuthResult.TYPE)
-        self._trust()
+        self._complete()
 
-    def _refuse(self, reason: str, answer: Message) -> None:
-        """Tell the peer no more than that, and not at once: guessing takes time."""
+    def _refuse(self, reason: str, response: Message) -> None:
+        """Reject the peer without giving the reason, and after a delay that slows down key guessing."""
         link = self._link
         link.deafen()
-        link.put_off_deadline(self._terms.failure_delay)
-        link.factory.clock.callLater(self._terms.failure_delay, self._refuse_late, reason, answer)
+        link.put_off_deadline(self._policy.failure_delay)
+        link.factory.clock.callLater(self._policy.failure_delay, self._send_rejection, reason, response)
 
-    def _refuse_late(self, reason: str, answer: Message) -> None:
+    def _send_rejection(self, reason: str, response: Message) -> None:
         if self._link.connected_now:
-            self._link.send_frame(answer.encode_frame(), answer.TYPE)
+            self._link.send_frame(response.encode_frame(), response.TYPE)
             self.fail(AuthenticationError(reason))
 
-    # The dialler
+    # Dialling side
 
-    def _answered(self, reply: HelloReply, frame: bytes) -> None:
+    def _on_hello_reply(self, reply: HelloReply, frame: bytes) -> None:
         self._reply, self._reply_frame = reply, frame
-        terms, link = self._terms, self._link
-        refusal = terms.judge(link, reply)
+        policy, link = self._policy, self._link
+        refusal = policy.judge(link, reply)
         if refusal is not None:
             self.fail(LinkLostError(refusal))
             return
-        provider = terms.provider
+        provider = policy.provider
         try:
             self._authentication = provider.authenticate(self._handshake())
         except AuthenticationError as error:
             self.fail(error)
             return
         if not provider.proves:
-            self._trust()
+            self._complete()
             return
         link.send_frame(AuthProof(self._authentication.proof).encode_frame(), AuthProof.TYPE)
         link.machine.challenge()
 
-    def _judged(self, result: AuthResult) -> None:
+    def _on_auth_result(self, result: AuthResult) -> None:
         if result.status != Status.SUCCESS:
             self.fail(AuthenticationError("the peer refuses this node's proof: another key, or one that is not valid there"))
         elif not self._authentication.verify(result.proof):
             self.fail(AuthenticationError("the listener's proof is wrong: it does not hold the key"))
         else:
-            self._trust()
+            self._complete()
 
-    # Both
+    # Both sides
 
     def _handshake(self) -> Handshake:
         transport = self._link.transport
@@ -237,26 +247,26 @@ class Negotiation:
             certificate=peer_identity(transport),
             secure=self._link.secure,
             binding=channel_binding(transport),
-            now=self._terms.wall(),
+            now=self._policy.wall(),
         )
 
-    def _trust(self) -> None:
-        """Speak version 0x02 from now on, unless another link to that node stays."""
+    def _complete(self) -> None:
+        """Switch the link to version 0x02, unless the policy keeps another link to the same node instead."""
         link = self._link
-        refusal = self._terms.settle(link)
+        refusal = self._policy.settle(link)
         if refusal is not None:
             self.fail(PassingError(refusal))
             return
-        agreed = Capability(self._hello.capabilities & self._reply.capabilities)
+        capabilities = Capability(self._hello.capabilities & self._reply.capabilities)
         max_frame = min(self._hello.max_frame, self._reply.max_frame)
         try:
-            link.establish(agreed, self._authentication, max_frame)
+            link.establish(capabilities, self._authentication, max_frame)
         except AuthenticationError as error:
             self.fail(error)
             return
-        self._settle_outcome(None)
+        self._fire_outcome(None)
 
-    def _settle_outcome(self, error: Exception | None) -> None:
+    def _fire_outcome(self, error: Exception | None) -> None:
         outcome, self._outcome = self._outcome, None
         if outcome is None:
             return
@@ -267,5 +277,5 @@ class Negotiation:
 
 
 def speaks_ours(greeting: Hello | HelloReply) -> bool:
-    """Say whether a peer understands the version that this node speaks."""
+    """Return whether the peer supports this node's protocol version."""
     return greeting.lowest_version <= HIGHEST_VERSION <= greeting.highest_version

@@ -1,6 +1,6 @@
-"""The life of a link as a state machine (docs/internals/links.md shows it).
+"""State machine of a link (diagram in docs/internals/links.md).
 
-The machine says what may follow what. A link has one, tells it what happens, and hears of each state that it enters.
+Each link has one machine. The link feeds events to it and is notified of each new state.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from automat import TypeMachineBuilder
 
 
 class LinkState(IntEnum):
-    """The states. Their numbers are told to others, and stay."""
+    """Link states. The numbers are visible externally and must not change."""
 
     DISCONNECTED = 0
     CONNECTING = 1
@@ -25,37 +25,37 @@ class LinkState(IntEnum):
 
 
 class LifeCycle(Protocol):
-    """What can happen to a link."""
+    """The inputs of the state machine."""
 
     def dial(self) -> None:
-        """This side opens a connection."""
+        """This side starts to connect."""
 
     def open(self) -> None:
-        """The connection is there: dialled, or accepted."""
+        """An outgoing or incoming connection is established."""
 
     def challenge(self) -> None:
-        """Both Hellos are exchanged, and proofs must follow."""
+        """Hello and HelloReply have been exchanged, and proofs are required."""
 
     def trust(self) -> None:
-        """The peer is who it says, or is a base peer where those are let in."""
+        """The peer is authenticated, or is accepted as a base peer."""
 
     def close(self) -> None:
-        """One side ends the link in good order."""
+        """Either side starts a graceful shutdown."""
 
     def fail(self) -> None:
-        """The link cannot go on."""
+        """The link has an unrecoverable error."""
 
     def lose(self) -> None:
-        """The connection is gone, or could not be made."""
+        """The connection was lost or could not be established."""
 
 
 class Entered(Protocol):
-    """Who is told of each state that a link enters."""
+    """Observer of a link's state changes."""
 
     def entered(self, state: LinkState) -> None:
-        """Take note of the new state.
+        """Handle a new state.
 
-        What happens to the link in here is put to the machine only when this has returned.
+        Inputs that this method triggers are processed only after it returns.
         """
         ...
 
@@ -71,12 +71,15 @@ TRANSITIONS: Final[dict[LinkState, dict[str, LinkState]]] = {
     _L: {"close": _L, "fail": _E, "lose": _D},
     _E: {"close": _E, "fail": _E, "lose": _D},
 }
-"""The state that each input leads to. Ending is allowed at any time, and a second end changes nothing; whoever is told is told of
-changes alone. An input that is not listed is a mistake of ours, whatever the peer sent, and raises `automat.NoTransition`."""
+"""The next state for each state and input.
+
+A link can be closed in any state, and closing it again has no effect. The observer is notified of state changes only. An unlisted
+input raises `automat.NoTransition` and is always a local bug, whatever the peer sent.
+"""
 
 
 class _Core:
-    """What the machine works on: who is told."""
+    """The machine's Automat core object, which holds the observer callback."""
 
     __slots__ = ("entered",)
 
@@ -86,7 +89,7 @@ class _Core:
 
 def _build() -> Callable[[_Core], LifeCycle]:
     builder = TypeMachineBuilder(LifeCycle, _Core)
-    # The first state that a builder makes is where its machines begin.
+    # The first state declared is the initial state.
     states = {state: builder.state(state.name) for state in LinkState}
     for state, inputs in TRANSITIONS.items():
         for name, target in inputs.items():
@@ -109,7 +112,7 @@ _machine: Final = _build()
 
 
 def life_cycle(link: Entered) -> LifeCycle:
-    """Return the machine of one link, in state DISCONNECTED."""
+    """Create the state machine of a link, in state DISCONNECTED."""
     return _machine(_Core(link.entered))
 
 

@@ -1,8 +1,8 @@
-"""What was asked over a link and is not answered yet.
+"""Requests that were sent on a link and await a response.
 
-Each request has a number. On an extended link it travels, and answers come in any order; a base peer answers in the order of the
-requests. Who asks is called back with the number, so one callback can serve many requests. Each request has one outcome: its
-answer, or the error in the place of one.
+Each request has a number. An extended link carries the number, so responses may arrive in any order. A base peer responds in
+request order. Callbacks receive the number, so one callback can serve many requests. Each request completes exactly once, with a
+response or an error.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 Sink = Callable[[int, Message | RequestError], None]
-"""Takes a request's number and its answer, a GenericError too, or why there is none."""
+"""Response callback. Receives the request number and either the response (possibly a GenericError) or a RequestError."""
 
 NUMBER_MAX: Final = (1 << 32) - 1
 
@@ -33,12 +33,12 @@ _log = Logger()
 
 
 class Numbers:
-    """The numbers of a node's requests: one source for all its links, so that a request may move from one to another.
+    """Allocates request numbers. All links of a node share one allocator, so that a request can move to another link.
 
-    They begin anew behind `NUMBER_MAX`; 0 is never given.
+    Numbers wrap around after `NUMBER_MAX`; 0 is never used.
 
     Attributes:
-        next: the one that is given next, unless they must begin anew.
+        next: the next number, unless the allocation wraps around.
     """
 
     __slots__ = ("next",)
@@ -47,7 +47,7 @@ class Numbers:
         self.next = 1
 
     def take(self, count: int) -> int:
-        """Return the first of ``count`` numbers in a row."""
+        """Allocate ``count`` consecutive numbers and return the first."""
         first = self.next
         if first + count - 1 > NUMBER_MAX:
             first = 1
@@ -56,7 +56,7 @@ class Numbers:
 
 
 class Run(msgspec.Struct):
-    """Requests in a row whose answers, all of one type, go to one place."""
+    """Consecutively numbered requests with the same response type and callback."""
 
     answer_type: int
     sink: Sink
@@ -69,27 +69,27 @@ class Run(msgspec.Struct):
 
 
 class Exchanges:
-    """The requests of one link that are not answered.
+    """The pending requests of one link.
 
     Attributes:
-        in_order: the peer answers in order, and knows no numbers.
-        now: when the answers that are taken were read, by the reactor's clock.
-        numbered: what is waited for, by its number; always the same dictionary, which `hypercache/core/peers/sender.pxi` uses, too.
-        earliest: no deadline is before this one.
+        in_order: the peer responds in request order and does not use request numbers.
+        now: reactor time of the read that is being dispatched.
+        numbered: pending requests by number. Never replaced, because `hypercache/core/peers/sender.pxi` holds a reference.
+        earliest: a lower bound on all deadlines.
     """
 
-    __slots__ = ("_ended", "_runs", "_waiting", "earliest", "in_order", "now", "numbered")
+    __slots__ = ("_batches", "_closed_reason", "_waiting", "earliest", "in_order", "now", "numbered")
 
     def __init__(self) -> None:
         self.in_order = True
         self.now = 0.0
-        self._runs: deque[Run] = deque()
+        self._batches: deque[Run] = deque()
         self.numbered: dict[int, Run] = {}
-        # How many of `_runs` are not answered.
+        # The number of pending requests in `_batches`.
         self._waiting = 0
         self.earliest = inf
-        # Why nothing is answered any more.
-        self._ended = ""
+        # Why no more responses will arrive; empty while the link is open.
+        self._closed_reason = ""
 
     def __len__(self) -> int:
         return len(self.numbered) + self._waiting
@@ -97,7 +97,7 @@ class Exchanges:
     def expect(
         self,
         first: int,
-        answer_type: int,
+        response_type: int,
         sink: Sink,
         deadline: float,
         count: int = 1,
@@ -105,177 +105,177 @@ class Exchanges:
         round_trips: Latency | None = None,
         started: float = 0.0,
     ) -> None:
-        """Have answers go to ``sink``; to be called before the requests are sent.
+        """Register ``sink`` for the responses to a batch of requests. Call this before sending them.
 
         Args:
-            first: the number of the first of the requests, whose numbers are in a row.
-            answer_type: the type of their answers.
-            sink: who takes them.
-            deadline: until when, by the reactor's clock.
-            count: how many requests, 1 at least.
-            round_trips: is told how long it took until all were answered.
-            started: when they were sent, by the reactor's clock.
+            first: the number of the first request; the rest follow consecutively.
+            response_type: the message type of the responses.
+            sink: the response callback.
+            deadline: when the requests time out, in reactor time.
+            count: the number of requests, at least 1.
+            round_trips: records the time until the last response.
+            started: when the requests were sent, in reactor time.
 
         Raises:
-            LinkLostError: the link answers nothing any more.
-            BusyError: the numbers have gone round, and one of these is still waited for.
+            LinkLostError: the link is closed.
+            BusyError: the numbers have wrapped around, and one of them is still pending.
         """
-        if self._ended:
-            raise LinkLostError(self._ended)
+        if self._closed_reason:
+            raise LinkLostError(self._closed_reason)
         assert count > 0
         last = first + count - 1
         if not self.in_order and not self.numbered.keys().isdisjoint(range(first, last + 1)):
             raise BusyError(f"a request numbered {first} to {last} is not answered yet")
-        run = Run(answer_type, sink, deadline, first, count, round_trips, started)
+        batch = Run(response_type, sink, deadline, first, count, round_trips, started)
         if deadline < self.earliest:
             self.earliest = deadline
         if self.in_order:
-            self._runs.append(run)
+            self._batches.append(batch)
             self._waiting += count
         elif count == 1:
-            self.numbered[first] = run
+            self.numbered[first] = batch
         else:
-            self.numbered.update(zip(range(first, last + 1), repeat(run)))
+            self.numbered.update(zip(range(first, last + 1), repeat(batch)))
 
     def forget(self, number: int) -> None:
-        """Take back what was expected of an extended peer: the request could not be sent, and its sink is not called."""
+        """Remove a numbered request that could not be sent, without calling its callback."""
         self.numbered.pop(number, None)
 
     def expects(self, number: int) -> bool:
-        """Say whether the request of that number is not answered yet."""
+        """Return whether a numbered request is pending."""
         return number in self.numbered
 
     def prolong(self, number: int, deadline: float) -> None:
-        """Wait longer for an answer that has begun to arrive. ``deadline`` is by the reactor's clock."""
-        run = self.numbered.get(number)
-        if run is not None and run.deadline < deadline:
-            run.deadline = deadline
+        """Extend the deadline (in reactor time) of a request whose response has started to arrive."""
+        batch = self.numbered.get(number)
+        if batch is not None and batch.deadline < deadline:
+            batch.deadline = deadline
 
     def refuse(self, number: int, error: RequestError) -> None:
-        """Tell who waits for a numbered request that it did not get through."""
-        run = self.numbered.pop(number, None)
-        if run is not None:
-            _tell(run.sink, number, error)
+        """Fail a numbered request with ``error``."""
+        batch = self.numbered.pop(number, None)
+        if batch is not None:
+            _tell(batch.sink, number, error)
 
     def answer(self, number: int, message: Message, retry_after_ms: int | None = None) -> bool:
-        """Take the answer to a numbered request; return whether anybody waits for it.
+        """Deliver the response to a numbered request. Return whether it matched a pending request.
 
         Args:
-            number: the request's.
-            message: the answer; one of another type than expected leaves the request waiting, but for a GenericError.
-            retry_after_ms: when the peer may be asked again, where a GenericError said so: the sink gets a RefusedError then.
+            number: the request number.
+            message: the response. If it is neither of the expected type nor a GenericError, the request stays pending.
+            retry_after_ms: the retry delay that came with a GenericError. If set, the callback receives a RefusedError.
         """
-        run = self.numbered.get(number)
-        if run is None or (message.TYPE not in (run.answer_type, 0xFF)):
+        batch = self.numbered.get(number)
+        if batch is None or (message.TYPE not in (batch.answer_type, 0xFF)):
             return False
         del self.numbered[number]
-        run.answered += 1
-        if run.answered == run.count and run.round_trips is not None:
-            run.round_trips.record(self.now - run.started, run.count)
+        batch.answered += 1
+        if batch.answered == batch.count and batch.round_trips is not None:
+            batch.round_trips.record(self.now - batch.started, batch.count)
         if retry_after_ms is not None and isinstance(message, GenericError):
-            _tell(run.sink, number, RefusedError(message.error_code, message.message, retry_after_ms / 1000))
+            _tell(batch.sink, number, RefusedError(message.error_code, message.message, retry_after_ms / 1000))
         else:
-            _tell(run.sink, number, message)
+            _tell(batch.sink, number, message)
         return True
 
-    def awaits(self, answer_type: int) -> bool:
-        """Say whether the oldest request of a peer that answers in order is answered by that type."""
-        return bool(self._runs) and self._runs[0].answer_type == answer_type
+    def awaits(self, response_type: int) -> bool:
+        """Return whether the oldest in-order request expects a response of this type."""
+        return bool(self._batches) and self._batches[0].answer_type == response_type
 
-    def answer_in_order(self, message: Message, answer_type: int) -> bool:
-        """Take an answer of a peer that knows no numbers, or an error in the place of one.
+    def answer_in_order(self, message: Message, response_type: int) -> bool:
+        """Deliver a response or an error from a peer that responds in order.
 
         Args:
-            message: the answer.
-            answer_type: its type; of an error, any: 0.
+            message: the response.
+            response_type: its type; 0 for an error, which matches any request.
 
         Returns:
-            Whether the oldest request is answered by that.
+            Whether it matched the oldest pending request.
         """
-        runs = self._runs
-        if not runs:
+        batches = self._batches
+        if not batches:
             return False
-        run = runs[0]
-        if answer_type and run.answer_type != answer_type:
+        batch = batches[0]
+        if response_type and batch.answer_type != response_type:
             return False
-        number = run.first + run.answered
-        run.answered += 1
+        number = batch.first + batch.answered
+        batch.answered += 1
         self._waiting -= 1
-        if run.answered == run.count:
-            runs.popleft()
-            if run.round_trips is not None:
-                run.round_trips.record(self.now - run.started, run.count)
-        _tell(run.sink, number, message)
+        if batch.answered == batch.count:
+            batches.popleft()
+            if batch.round_trips is not None:
+                batch.round_trips.record(self.now - batch.started, batch.count)
+        _tell(batch.sink, number, message)
         return True
 
     def expire(self, now: float) -> int:
-        """Fail the requests whose deadline has passed; return how many.
+        """Fail the requests whose deadline has passed, and return their count.
 
-        Until the earliest deadline there was this costs one comparison; then it looks at all that waits, once.
+        Before the earliest deadline this costs one comparison; after it, one scan of all pending requests.
 
-        Of a peer that answers in order no request can be failed alone, for its answer would be taken for the next one's. So one
-        that is late ends all: those that are late fail with DeadlineError, the others with LinkLostError, and whoever gets a number
-        from this must end the link.
+        An in-order request cannot be failed on its own, because its late response would be matched to the next request. One timeout
+        therefore fails them all: the overdue ones with DeadlineError, the rest with LinkLostError. For such a peer the caller must
+        close the link if the result is not 0.
         """
         if now < self.earliest:
             return 0
         error = DeadlineError("no answer came in time")
-        late = [number for number, run in self.numbered.items() if run.deadline <= now]
-        overdue = sum(run.count - run.answered for run in self._runs if run.deadline <= now)
-        self.earliest = min((run.deadline for run in self.numbered.values() if run.deadline > now), default=inf)
+        expired = [number for number, batch in self.numbered.items() if batch.deadline <= now]
+        overdue = sum(batch.count - batch.answered for batch in self._batches if batch.deadline <= now)
+        self.earliest = min((batch.deadline for batch in self.numbered.values() if batch.deadline > now), default=inf)
         if overdue:
             reason = "it did not answer in time, and what it answers late would be taken for something else"
             lost = LinkLostError(reason)
-            self._end(reason, lambda run: error if run.deadline <= now else lost)
-            return overdue + len(late)
-        self.earliest = min(self.earliest, min((run.deadline for run in self._runs), default=inf))
-        for number in late:
-            run = self.numbered.pop(number, None)
-            # One that was told before may have ended the link, and all the others with it.
-            if run is not None:
-                _tell(run.sink, number, error)
-        return len(late)
+            self._fail_all(reason, lambda batch: error if batch.deadline <= now else lost)
+            return overdue + len(expired)
+        self.earliest = min(self.earliest, min((batch.deadline for batch in self._batches), default=inf))
+        for number in expired:
+            batch = self.numbered.pop(number, None)
+            # An earlier callback may have closed the link, which fails all remaining requests.
+            if batch is not None:
+                _tell(batch.sink, number, error)
+        return len(expired)
 
     def fail(self, error: RequestError) -> None:
-        """Tell everybody who waits that no answer comes, and let nobody wait any more: the link is lost."""
-        self._end(str(error), lambda run: error)
+        """Fail all pending requests and reject new ones, because the link is lost."""
+        self._fail_all(str(error), lambda batch: error)
 
-    def _end(self, reason: str, error_for: Callable[[Run], RequestError]) -> None:
-        self._ended = self._ended or reason
+    def _fail_all(self, reason: str, error_for: Callable[[Run], RequestError]) -> None:
+        self._closed_reason = self._closed_reason or reason
         numbered = self.numbered.copy()
         self.numbered.clear()
-        runs, self._runs = self._runs, deque()
+        batches, self._batches = self._batches, deque()
         self._waiting = 0
         self.earliest = inf
-        for number, run in numbered.items():
-            _tell(run.sink, number, error_for(run))
-        for run in runs:
-            error = error_for(run)
-            for number in range(run.first + run.answered, run.first + run.count):
-                _tell(run.sink, number, error)
+        for number, batch in numbered.items():
+            _tell(batch.sink, number, error_for(batch))
+        for batch in batches:
+            error = error_for(batch)
+            for number in range(batch.first + batch.answered, batch.first + batch.count):
+                _tell(batch.sink, number, error)
 
 
-def sink_of(answer: Deferred[Any]) -> Sink:
-    """Return a sink that fires a Deferred with the answer, or fails it with the RequestError; a GenericError is a RefusedError."""
+def sink_of(deferred: Deferred[Any]) -> Sink:
+    """Return a callback that fires a Deferred with the response or the RequestError. GenericError becomes RefusedError."""
 
     def sink(number: int, received: Message | RequestError) -> None:
         if isinstance(received, RequestError):
-            answer.errback(received)
+            deferred.errback(received)
         elif isinstance(received, GenericError):
-            answer.errback(RefusedError(received.error_code, received.message))
+            deferred.errback(RefusedError(received.error_code, received.message))
         else:
-            answer.callback(received)
+            deferred.callback(received)
 
     return sink
 
 
-def _tell(sink: Sink, number: int, answer: Message | RequestError) -> None:
+def _tell(sink: Sink, number: int, result: Message | RequestError) -> None:
     try:
-        sink(number, answer)
-    except Exception:  # noqa: BLE001 - who asked has a fault; the answers behind belong to others
+        sink(number, result)
+    except Exception:  # noqa: BLE001 - a failing callback must not affect the responses that follow
         report_sink()
 
 
 def report_sink() -> None:
-    """Log what a sink has just raised."""
+    """Log the exception that a response callback has just raised."""
     _log.failure("an answer could not be taken")

@@ -1,4 +1,9 @@
-"""One link to a peer: bytes to events, events to handlers, answers back, one write a read."""
+"""`PeerLink`, the Twisted protocol of a node-to-node connection.
+
+Received bytes pass through the seal check, the frame decoder (which resynchronises after garbage from a base peer), the frame
+layers and the dispatcher, which calls the message handlers. The responses to one read are sent in one write. With the compiled
+core, common frames take `hypercache.net.peers.fast_path` instead.
+"""
 
 from __future__ import annotations
 
@@ -46,11 +51,11 @@ _log = Logger()
 
 
 class Meant(msgspec.Struct, frozen=True):
-    """Whom a link was dialled for.
+    """The peer that an outgoing link was dialled to reach.
 
     Attributes:
-        address: where.
-        node_id: the node that must be there; 0 for any.
+        address: the dialled address.
+        node_id: the node expected at that address; 0 for any.
     """
 
     address: str
@@ -59,28 +64,28 @@ class Meant(msgspec.Struct, frozen=True):
 
 @implementer(IHandshakeListener)
 class PeerLink(SendingLink):
-    """One link to a peer.
+    """One connection to a peer: handshake, receiving, flow control and closing. `SendingLink` has the sending half.
 
     Attributes:
-        machine: its life cycle.
-        secure: it runs over TLS.
-        secured: that has shaken hands.
-        meant: whom it was dialled for; None where the peer dialled.
+        machine: the life-cycle state machine.
+        secure: the link uses TLS.
+        secured: the TLS handshake is complete.
+        meant: the peer that was dialled; None for an incoming link.
         member: the peer is a member of the cluster.
-        relay: the id of the node that relays it; 0 for a direct link.
-        node_id, boot: the peer's, 0 while unknown.
-        greeting: what the peer said of itself; None of a base peer.
-        said: what this node said of itself over it; None to a base peer.
-        key_id: of the key that it was authenticated with; empty where there are no keys.
-        expires: when its credentials end, Unix seconds.
-        last_heard: when anything was read, by the reactor's clock.
-        layering: what frames go through.
-        farewell: its end in good order.
-        arrivals: what comes in parts.
-        sealer, unsealer: sign what is written, and verify what is read before anything else sees it; None without seals.
-        reading: its socket is read; it is not while too much waits that more would add to.
-        ended: nothing more is handled.
-        ending: why it ends; empty while it does not.
+        relay: the id of the node that relays the link; 0 for a direct link.
+        node_id, boot: the peer's node id and boot number; 0 while unknown.
+        greeting: the peer's Hello or HelloReply; None for a base peer.
+        said: this node's Hello or HelloReply; None for a base peer.
+        key_id: the id of the key that authenticated the link; empty if keys are not used.
+        expires: when the link's credentials expire, in Unix seconds.
+        last_heard: reactor time of the last read.
+        layering: the pipeline of frame layers.
+        farewell: the graceful shutdown of the link.
+        arrivals: reassembles fragmented messages.
+        sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
+        reading: the socket is being read. False while back pressure pauses reading.
+        ended: received frames are no longer handled.
+        ending: why the link is closing; empty until then.
     """
 
     def __init__(self, factory: PeerFactory, *, dialled: bool) -> None:
@@ -101,45 +106,45 @@ class PeerLink(SendingLink):
         self.negotiation: Negotiation | None = None
         self.layering = Layering(self)
         self.farewell = Farewell(self)
-        # Nothing more is sent either.
+        # Like `ended`, but nothing more is sent either.
         self._closed = False
-        self._parting = False
+        self._close_when_idle = False
         self._deadline = inf
-        self._untouched = True
+        self._first_read = True
         self.reading = True
         self._pauses = 0
-        self._unfinished = Unfinished(factory.budget, factory.settings.frame_timeout)
-        self._lost: list[Deferred[None]] = []
-        self._secured: list[Deferred[None]] = []
+        self._partial_frame = Unfinished(factory.budget, factory.settings.frame_timeout)
+        self._lost_waiters: list[Deferred[None]] = []
+        self._tls_waiters: list[Deferred[None]] = []
         self.arrivals = Arrivals(self)
         self._dispatcher = Dispatcher(self)
-        # Takes frames first; None while none may be.
+        # The compiled receive path, which sees frames first; None if the link cannot use it.
         self._taking: Taking | None = None
         self.sealer: Sealer | None = None
         self.unsealer: Unsealer | None = None
 
-    # Becoming a link
+    # Connection setup
 
     def makeConnection(self, transport: Any) -> None:
-        """Take the transport."""
+        """Record the peer's address and attach the transport."""
         peer = transport.getPeer()
-        self.address = _shown(peer)
+        self.address = _format_address(peer)
         self.relay = peer.relay if isinstance(peer, RelayedAddress) else 0
         super().makeConnection(transport)
 
     def connectionMade(self) -> None:
-        """Begin; over TLS, when its own handshake is over."""
+        """Set up the write queue and the handshake. With TLS, data flows only after `handshakeCompleted`."""
         self.connected_now = True
         transport = self.transport
         factory = self.factory
-        # A byte that TLS vouches for is the peer's own: there is nothing to be resynchronised with.
+        # TLS guarantees that every byte came from the peer, so garbage is an error and is not skipped.
         self.secure = self.decoder.strict = ISSLTransport.providedBy(transport)
         self.outgoing = Outgoing(
             transport,
             clock=factory.clock,
             address=self.address,
-            on_room=self._room_changed,
-            on_cut=self._was_cut,
+            on_room=self._on_capacity_changed,
+            on_cut=self._on_overflow,
             limits=factory.settings.batch,
         )
         self.outgoing.encode = b"".join
@@ -154,25 +159,25 @@ class PeerLink(SendingLink):
         factory.opened(self)
 
     def handshakeCompleted(self) -> None:
-        """TLS is up: the dialler may speak."""
+        """Notify the callers of `when_secured` that the TLS handshake is complete."""
         self.secured = True
-        waiting, self._secured = self._secured, []
-        for each in waiting:
-            each.callback(None)
+        waiting, self._tls_waiters = self._tls_waiters, []
+        for waiter in waiting:
+            waiter.callback(None)
 
     def when_secured(self) -> Deferred[None]:
-        """Return a Deferred that fires when TLS has shaken hands; it fails with LinkLostError where that never happens."""
+        """Return a Deferred that fires after the TLS handshake, or fails with LinkLostError if the link is lost first."""
         secured: Deferred[None] = Deferred()
         if self.secured:
             secured.callback(None)
         elif not self.connected_now:
             secured.errback(LinkLostError(self.ending))
         else:
-            self._secured.append(secured)
+            self._tls_waiters.append(secured)
         return secured
 
     def negotiate(self) -> Deferred[None]:
-        """Say Hello, as `hypercache.net.peers.handshake.Negotiation.start` has it."""
+        """Start the handshake; see `hypercache.net.peers.handshake.Negotiation.start`."""
         if self.negotiation is None or not self.connected_now:
             return fail(LinkLostError(f"the link to {self.address} is closed"))
         self.decoder.extended = True
@@ -180,24 +185,24 @@ class PeerLink(SendingLink):
 
     @property
     def may_be_base(self) -> bool:
-        """Whether a peer that says no Hello is let in."""
+        """Whether a peer that sends no Hello is accepted."""
         return self.factory.terms is None or not self.factory.terms.provider.required
 
     def become_base(self) -> None:
-        """Take the peer for a base peer, for good."""
+        """Treat the peer as a base peer for the rest of the connection."""
         self.decoder.stepwise = False
         self.decoder.authenticated = True
         self.layering.build(BASE_VERSION, None, self.factory.settings.max_frame)
-        self._take_compiled()
+        self._enable_fast_path()
         self.machine.trust()
 
     def establish(self, capabilities: Capability, authentication: Any, max_frame: int) -> None:
-        """Speak version 0x02 from now on, through the layers that both sides have.
+        """Switch to version 0x02, with the frame layers that both sides support.
 
         Args:
-            capabilities: what both can do.
-            authentication: the link's `IAuthentication`; None where there is none.
-            max_frame: the longest payload that both accept, in bytes.
+            capabilities: the capabilities that both sides have.
+            authentication: the link's `IAuthentication`, or None.
+            max_frame: the largest payload that both sides accept, in bytes.
         """
         self.capabilities = capabilities
         if self.negotiation is not None:
@@ -212,11 +217,11 @@ class PeerLink(SendingLink):
         if authentication is not None:
             keys = authentication.keys
             self.expires = authentication.expires
-        longest = max_frame - SIGNATURE_BYTES if keys is not None else max_frame
+        max_payload = max_frame - SIGNATURE_BYTES if keys is not None else max_frame
         if capabilities & Capability.MULTIPLEXING:
-            # What is longer travels in parts, so that nothing has to wait behind it.
-            longest = min(longest, TRANSFER_MIN_BYTES)
-        self.longest = length_limits(longest)
+            # Larger messages are fragmented to avoid head-of-line blocking.
+            max_payload = min(max_payload, TRANSFER_MIN_BYTES)
+        self.longest = length_limits(max_payload)
         self.outgoing.streams = self.streams
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
@@ -226,10 +231,10 @@ class PeerLink(SendingLink):
             own, other = self.said.nonce, self.greeting.nonce
             self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
-        self._take_compiled()
+        self._enable_fast_path()
         self.machine.trust()
 
-    def _take_compiled(self) -> None:
+    def _enable_fast_path(self) -> None:
         if not self.layering.is_there:
             self._taking = taking_for(self, self._dispatcher.answering)
         if self._taking is not None and self.extended:
@@ -238,7 +243,7 @@ class PeerLink(SendingLink):
     # Life cycle
 
     def entered(self, state: LinkState) -> None:
-        """Take note of a new state, and of how long it may last."""
+        """Record a new state and start its timeout."""
         self.state = state
         self.usable = state is LinkState.CONNECTED
         settings = self.factory.settings
@@ -252,37 +257,37 @@ class PeerLink(SendingLink):
         self.factory.changed(self)
 
     def put_off_deadline(self, seconds: float) -> None:
-        """Give the present state so much more time."""
+        """Extend the timeout of the current state."""
         self._deadline += seconds
 
     def retire(self, reason: str, code: int = ErrorCode.SHUTTING_DOWN) -> None:
-        """End the link in good order (`hypercache.net.peers.shutdown`)."""
+        """Shut the link down gracefully (see `hypercache.net.peers.shutdown`)."""
         self.farewell.begin(code, reason)
 
     def lose(self, reason: str, *, fault: bool = False) -> None:
-        """Send what is queued and close the link.
+        """Flush the write queue and close the link.
 
         Args:
-            reason: why, for the log.
-            fault: whether something is wrong that cannot be mended.
+            reason: the reason to log.
+            fault: whether the cause is an unrecoverable error.
         """
         if self.connected_now and not self._closed:
             self.ended = self._closed = True
             self.ending = self.ending or reason
-            # Of strangers there may be very many; and why an address cannot be linked is told by whoever dials it.
-            tell = _log.info if self.member else _log.debug
-            tell("closing the link to {address}: {reason}", address=self.address, reason=reason)
+            # Debug level for non-members: there may be very many, and the dialling code logs its own failures.
+            log = _log.info if self.member else _log.debug
+            log("closing the link to {address}: {reason}", address=self.address, reason=reason)
             if fault:
                 self.machine.fail()
             elif self.state not in (LinkState.CLOSING, LinkState.ERROR):
                 self.machine.close()
             if not self.reading:
-                # TLS ends when the peer's word of that is read.
+                # The TLS shutdown completes only after the peer's close_notify is read.
                 self.transport.resumeProducing()
             self.outgoing.close()
 
     def cut(self, reason: str) -> None:
-        """Close the link at once: what is queued would keep a half-open connection alive."""
+        """Close the link immediately. Waiting for queued data would keep a half-open connection alive."""
         if self.connected_now:
             self.lose(reason)
             self.transport.abortConnection()
@@ -291,13 +296,13 @@ class PeerLink(SendingLink):
         """Return a Deferred that fires when the link is lost."""
         lost: Deferred[None] = Deferred()
         if self.connected_now:
-            self._lost.append(lost)
+            self._lost_waiters.append(lost)
         else:
             lost.callback(None)
         return lost
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Fail everything that waits."""
+        """Release the link's resources, and fail its pending requests, streams and waiters."""
         if not self.connected_now:
             return
         explained = explain(reason)
@@ -309,7 +314,7 @@ class PeerLink(SendingLink):
         self.ended = self._closed = True
         self.machine.lose()
         self.factory.closed(self)
-        self._unfinished.release()
+        self._partial_frame.release()
         self.outgoing.lost()
         self.layering.close()
         if self.negotiation is not None:
@@ -318,24 +323,24 @@ class PeerLink(SendingLink):
         self.streams.lost()
         self.arrivals.lost()
         self._stop_producers()
-        unsecured, self._secured = self._secured, []
-        for each in unsecured:
-            each.errback(LinkLostError(self.ending))
-        lost, self._lost = self._lost, []
-        for each in lost:
-            each.callback(None)
+        unsecured, self._tls_waiters = self._tls_waiters, []
+        for waiter in unsecured:
+            waiter.errback(LinkLostError(self.ending))
+        lost, self._lost_waiters = self._lost_waiters, []
+        for waiter in lost:
+            waiter.callback(None)
 
-    def _room_changed(self) -> None:
+    def _on_capacity_changed(self) -> None:
         self.steer_reading()
         self._tell_producers()
 
-    def _was_cut(self) -> None:
+    def _on_overflow(self) -> None:
         self.factory.metrics.links_cut += 1
 
     # Receiving
 
     def dataReceived(self, data: bytes) -> None:
-        """Handle everything that one read completes, in compiled code where that can."""
+        """Handle all frames that this read completes, on the compiled fast path if possible."""
         unsealer = self.unsealer
         if unsealer is not None:
             data = unsealer.open(data)
@@ -347,91 +352,91 @@ class PeerLink(SendingLink):
         if unsealer is not None and not self.ended:
             if unsealer.fault is not None:
                 self.layers_failed(unsealer.fault)
-            elif unsealer.held or self._unfinished.held:
+            elif unsealer.held or self._partial_frame.held:
                 self.note_unfinished(self.decoder.pending_bytes, self.decoder.awaited_bytes, progress=bool(data))
 
     @property
     def is_sealed(self) -> bool:
-        """Whether what is read must be verified by its seals, which `dataReceived` does."""
+        """Whether received bytes must go through `dataReceived` to have their seals verified."""
         return self.unsealer is not None
 
     def receive(self, data: bytes) -> None:
-        """Handle everything that some bytes complete, and write all answers at once."""
+        """Decode and dispatch bytes in Python, then send all responses in one write."""
         if self.ended:
             return
         factory = self.factory
         self.last_heard = self.exchanges.now = factory.clock.seconds()
-        if self._untouched:
-            self._untouched = False
+        if self._first_read:
+            self._first_read = False
             if not self.secure and looks_like_tls(data):
                 factory.metrics.tls_failures += 1
                 factory.reports.error("{address} speaks TLS, and this port does not: it has no certificate", address=self.address)
                 self.lose("TLS on a port without it")
                 return
             if looks_like_http(data):
-                # A web page may have chosen what follows, and frames in it would be found and handled.
+                # Cross-protocol attack: a web page could put frames in the request body, and resync would find them.
                 self.cut("it speaks HTTP, and this port is for nodes")
                 return
         outgoing = self.outgoing
         outgoing.batching = True
         now_ms = int(factory.wall() * 1000)
         decoder = self.decoder
-        arrived = decoder.feed(data)
+        decoded = decoder.feed(data)
         try:
-            self._dispatcher.dispatch(arrived, now_ms)
+            self._dispatcher.dispatch(decoded, now_ms)
             while decoder.stopped and not self.ended:
-                arrived = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_back()))
-                self._dispatcher.dispatch(arrived, now_ms)
+                decoded = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_back()))
+                self._dispatcher.dispatch(decoded, now_ms)
             factory.before_answers()
         finally:
             outgoing.batching = False
-        # What has changed is told with the answers.
+        # Queue the resulting changes now, so that they are written together with the responses.
         factory.after_read()
         outgoing.end_read()
-        if decoder.pending_bytes or self._unfinished.held:
-            self.note_unfinished(decoder.pending_bytes, decoder.awaited_bytes, progress=bool(arrived))
+        if decoder.pending_bytes or self._partial_frame.held:
+            self.note_unfinished(decoder.pending_bytes, decoder.awaited_bytes, progress=bool(decoded))
         if self._dispatcher.pending >= PENDING_ANSWERS_MAX_COUNT or outgoing.waiting_bytes or self._pauses:
             self.steer_reading()
         if self.farewell.begun:
             self.farewell.check()
 
-    def note_unfinished(self, held: int, awaited: int, *, progress: bool) -> None:
-        """Take note of what is held of a frame, as `net.peers.receive_budget.Unfinished`; where all is too much, end the link."""
+    def note_unfinished(self, buffered: int, awaited: int, *, progress: bool) -> None:
+        """Charge the buffered partial frame to the receive budget, and close the link if the budget is exceeded."""
         if self.unsealer is not None and self.unsealer.held:
-            held, awaited = held + len(self.unsealer.held), self.unsealer.awaited_bytes
-        self._unfinished.note(self.last_heard, held, awaited, progress=progress)
-        if self._unfinished.exceeds_budget():
-            self._unfinished.release()
+            buffered, awaited = buffered + len(self.unsealer.held), self.unsealer.awaited_bytes
+        self._partial_frame.note(self.last_heard, buffered, awaited, progress=progress)
+        if self._partial_frame.exceeds_budget():
+            self._partial_frame.release()
             self.lose("the unfinished frames of all links exceed the receive budget")
 
     def out_of_layers(self, frames: list[Any]) -> None:
-        """Handle frames that came up through the layers."""
+        """Dispatch the frames that the layers passed up."""
         self._dispatcher.out_of_layers(frames)
 
     def layers_failed(self, error: WireError) -> None:
-        """End the link: a layer that had held frames back hands up one that is no good."""
+        """Close the link because a layer rejected a frame outside a read."""
         self._dispatcher.layers_failed(error)
 
-    # Pausing and ending
+    # Flow control and closing
 
     @property
     def answers_pending(self) -> int:
-        """How many of the peer's requests are not answered yet."""
+        """The number of the peer's requests that still await a response."""
         return self._dispatcher.pending
 
     def pause_reading(self) -> None:
-        """Read nothing until `resume_reading` was called as often as this."""
+        """Pause reading. Calls nest: each needs a matching `resume_reading`."""
         self._pauses += 1
         self.steer_reading()
 
     def resume_reading(self) -> None:
-        """Take back one `pause_reading`."""
+        """Undo one `pause_reading`."""
         self._pauses -= 1
         self.steer_reading()
 
     def answered(self) -> None:
-        """Go on after an answer that had to be waited for."""
-        if self._parting and not self._dispatcher.pending:
+        """Resume reading or finish closing, now that a deferred response has been sent."""
+        if self._close_when_idle and not self._dispatcher.pending:
             self.lose(self.ending)
         elif not self.reading:
             self.steer_reading()
@@ -439,57 +444,57 @@ class PeerLink(SendingLink):
             self.farewell.check()
 
     def steer_reading(self) -> None:
-        """Read on only while there is room for what that makes: answers that are not ready, or that the peer does not read."""
+        """Apply back pressure: pause reading while too many responses are pending or the peer is not reading them."""
         if not self.connected_now or self.ended:
             return
-        most = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
-        wanted = not self._pauses and self._dispatcher.pending < most and not self.outgoing.crowded
-        if wanted != self.reading:
-            self.reading = wanted
-            if wanted:
+        limit = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
+        should_read = not self._pauses and self._dispatcher.pending < limit and not self.outgoing.crowded
+        if should_read != self.reading:
+            self.reading = should_read
+            if should_read:
                 self.last_heard = self.factory.clock.seconds()
-                self._unfinished.go_on(self.last_heard)
+                self._partial_frame.go_on(self.last_heard)
                 self.transport.resumeProducing()
             else:
                 self.transport.pauseProducing()
 
     def silence(self, now: float) -> float:
-        """Return for how long nothing was heard though it would have been, and nothing long was taken by the peer, in seconds.
+        """Return the seconds since the peer last sent data or drained a full write buffer; 0 if this side paused reading.
 
-        ``now`` is by the reactor's clock.
+        ``now`` is in reactor time.
         """
         if self._pauses or not (self.reading or self.ended or self.outgoing.crowded):
-            # It is this side that does not read: answers of its own are not ready.
+            # This side paused reading because its own responses are pending, so the peer is not at fault.
             return 0.0
         silent: float = now - max(self.last_heard, self.outgoing.moved)
         return silent
 
     def deafen(self) -> None:
-        """Handle nothing more, and read nothing more."""
+        """Stop reading and handling frames permanently."""
         self.ended = True
         if self.reading:
             self.reading = False
             self.transport.pauseProducing()
 
     def part(self, reason: str) -> None:
-        """Handle nothing more because of a fault, and close when what was asked before is answered, or after a while."""
+        """Stop reading after an error, and close once the earlier requests have their responses or the linger time ends."""
         self.ending = self.ending or reason
         if not self._dispatcher.pending:
             self.lose(reason, fault=True)
             return
-        self._parting = True
+        self._close_when_idle = True
         self.machine.fail()
         self.deafen()
 
     def check_time(self, now: float, wall: float) -> None:
-        """Do what is due: end what takes too long, replace what ends soon.
+        """Enforce the link's timeouts, and renew credentials that expire soon.
 
-        ``now`` is by the reactor's clock, ``wall`` in Unix seconds.
+        ``now`` is in reactor time, ``wall`` in Unix seconds.
         """
-        if self.reading and self._unfinished.is_late(now):
+        if self.reading and self._partial_frame.is_late(now):
             self.lose("a frame was not whole in time")
         elif now >= self._deadline:
-            self._out_of_time()
+            self._on_state_timeout()
         elif self.state is LinkState.CONNECTED:
             if wall >= self.expires:
                 self.retire("its credentials have ended", ErrorCode.NOT_AUTHORIZED)
@@ -504,7 +509,7 @@ class PeerLink(SendingLink):
             if self.exchanges.in_order:
                 self.lose("it did not answer in time, and what it answers late would be taken for something else")
 
-    def _out_of_time(self) -> None:
+    def _on_state_timeout(self) -> None:
         self._deadline = inf
         if self.state is LinkState.CLOSING:
             self.cut("it did not say goodbye in time")
@@ -516,7 +521,7 @@ class PeerLink(SendingLink):
             self.negotiation.expired()
 
 
-def _shown(address: Any) -> str:
+def _format_address(address: Any) -> str:
     host = getattr(address, "host", None)
     if host is None:
         return str(address)

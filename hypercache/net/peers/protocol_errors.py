@@ -1,4 +1,4 @@
-"""What a peer is told about frames that are no good (wire-protocol.md, section 2)."""
+"""Error responses to invalid frames (wire-protocol.md, section 2)."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ if TYPE_CHECKING:
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A fault in what a peer sent.
+    """An error in a frame that a peer sent.
 
     Attributes:
         message_type: the type byte of the frame.
         code: the error code.
-        text: what the error says.
-        extra: the error's number (wire-protocol.md, section 1).
-        takes_turn: whether the frame was a request, whose answer this is; else the error leaves at once.
-        exchange: the number of the request, None where it had none.
-        retry_after_ms: when the peer may try again; 0 for no word on that.
-        stream: the stream that the frame came on; 0 for none.
-        size: of the frame's payload, in bytes, where it came on a stream.
+        text: the error message.
+        extra: the error's numeric detail (wire-protocol.md, section 1).
+        takes_turn: the error is the response to a request and is sent in response order. If False, it is sent immediately.
+        exchange: the request number; None if the frame had none.
+        retry_after_ms: how long the peer should wait before retrying; 0 if unspecified.
+        stream: the stream that the frame arrived on; 0 for none.
+        size: the payload size in bytes, if the frame arrived on a stream.
     """
 
     message_type: int
@@ -42,7 +42,7 @@ class Fault(msgspec.Struct, frozen=True):
     size: int = 0
 
     def answer(self, *, extended: bool) -> GenericError | ReplicateResponse | NodeJoinResponse:
-        """Return what the peer hears: where it was sent too much, and the answer to its request has a word for that, that one."""
+        """Return the message to send. A rate-limited request gets its own response type if that has a RETRY_LATER status."""
         if self.code == ErrorCode.RATE_LIMITED:
             if self.message_type == ReplicateData.TYPE:
                 return ReplicateResponse(Status.RETRY_LATER, self.code & 0xFF)
@@ -51,21 +51,21 @@ class Fault(msgspec.Struct, frozen=True):
         return self.error(extended=extended)
 
     def error(self, *, extended: bool) -> GenericError:
-        """Return the error; to a peer that never said Hello, codes of our own go out as an internal error."""
-        own = self.code >= ErrorCode.MALFORMED_MESSAGE
-        return GenericError(ErrorCode.INTERNAL_ERROR if own and not extended else self.code, self.extra, self.text)
+        """Return the GenericError. For a base peer, extended error codes are mapped to INTERNAL_ERROR."""
+        is_extended_code = self.code >= ErrorCode.MALFORMED_MESSAGE
+        return GenericError(ErrorCode.INTERNAL_ERROR if is_extended_code and not extended else self.code, self.extra, self.text)
 
 
 def unknown_type(message_type: int) -> Fault:
-    """Return the fault of a type that nobody takes."""
+    """Return the error for a message type without a handler."""
     return Fault(message_type, ErrorCode.UNKNOWN_MESSAGE_TYPE, f"unknown message type 0x{message_type:02x}", message_type)
 
 
 def _unknown(event: events.UnknownType) -> Fault:
-    fault = unknown_type(event.type)
+    error = unknown_type(event.type)
     if event.extension is None:
-        return fault
-    return msgspec.structs.replace(fault, exchange=event.extension.exchange, stream=event.extension.stream, size=event.size)
+        return error
+    return msgspec.structs.replace(error, exchange=event.extension.exchange, stream=event.extension.stream, size=event.size)
 
 
 def _malformed(event: events.Malformed) -> Fault:
@@ -108,4 +108,4 @@ FAULTS: Final[dict[type[Any], Callable[[Any], Fault]]] = {
     events.TooLarge: _large,
     RefusedFrame: _refused,
 }
-"""The fault that each of a decoder's events stands for."""
+"""Converts each of the decoder's error events to a `Fault`."""

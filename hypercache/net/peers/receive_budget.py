@@ -1,4 +1,4 @@
-"""The frame that has begun to arrive: whole in time, within a budget of all links (wire-protocol.md, section 2)."""
+"""Timeout and shared memory budget for partially received frames (wire-protocol.md, section 2)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from hypercache.limits import FRAME_TIMEOUT_SECONDS_PER_MIB, MIB, RECEIVE_BUDGET
 
 
 class ReceiveBudget:
-    """What the unfinished frames of all links may take together. ``limit`` is in bytes.
+    """Memory budget for the partial frames of all links. ``limit`` is in bytes.
 
     Attributes:
-        held: what they take now, in bytes.
+        held: the bytes currently buffered.
     """
 
     def __init__(self, limit: int = RECEIVE_BUDGET_BYTES) -> None:
@@ -18,58 +18,58 @@ class ReceiveBudget:
 
 
 class Unfinished:
-    """The unfinished frame of one link.
+    """Tracks the size and age of one link's partially received frame.
 
     Args:
-        timeout: how long a small frame may take, in seconds; a large one has a second a MiB more.
+        timeout: the seconds allowed for a small frame. A large frame gets 1 more second per MiB.
     """
 
-    __slots__ = ("_awaited", "_begun", "_budget", "_held", "_timeout")
+    __slots__ = ("_budget", "_buffered", "_frame_size", "_started_at", "_timeout")
 
     def __init__(self, budget: ReceiveBudget, timeout: float) -> None:
         self._budget = budget
         self._timeout = timeout
-        self._held = 0
-        self._begun = 0.0
-        self._awaited = 0
+        self._buffered = 0
+        self._started_at = 0.0
+        self._frame_size = 0
 
     @property
     def held(self) -> int:
-        """How many bytes are held."""
-        return self._held
+        """The number of buffered bytes."""
+        return self._buffered
 
-    def note(self, now: float, held: int, awaited: int, *, progress: bool) -> None:
-        """Take note of what is held after a read.
+    def note(self, now: float, buffered: int, frame_size: int, *, progress: bool) -> None:
+        """Update the accounting after a read.
 
         Args:
-            now: the reactor's time, in seconds.
-            held: how many bytes are.
-            awaited: how long the frame will be, header and all; 0 while that is not known.
-            progress: the read completed something: what is unfinished now is not what was unfinished before.
+            now: the reactor time, in seconds.
+            buffered: the number of buffered bytes.
+            frame_size: the full length of the frame, including its header; 0 while unknown.
+            progress: the read completed a frame, so the buffered bytes belong to a new one.
         """
-        self._budget.held += held - self._held
-        # The time of a frame counts from its header; until that is whole, from its first byte.
-        if progress or not self._held or (awaited and not self._awaited):
-            self._begun = now
-        self._awaited = awaited
-        self._held = held
+        self._budget.held += buffered - self._buffered
+        # The timeout runs from the frame's first byte, and restarts when its header is complete.
+        if progress or not self._buffered or (frame_size and not self._frame_size):
+            self._started_at = now
+        self._frame_size = frame_size
+        self._buffered = buffered
 
     def go_on(self, now: float) -> None:
-        """Count the time from now on: nothing was read before, which is not the peer's fault."""
-        self._begun = now
+        """Restart the timeout after this side paused reading."""
+        self._started_at = now
 
     def exceeds_budget(self) -> bool:
-        """Say whether all unfinished frames are too much, and this one is among them."""
-        return self._held > 0 and self._budget.held > self._budget.limit
+        """Return whether the shared budget is exceeded and this link has a partial frame."""
+        return self._buffered > 0 and self._budget.held > self._budget.limit
 
     def is_late(self, now: float) -> bool:
-        """Say whether the frame takes too long."""
-        if not self._held:
+        """Return whether the frame has timed out."""
+        if not self._buffered:
             return False
-        size = max(self._awaited, self._held)
-        return now > self._begun + self._timeout + size / MIB * FRAME_TIMEOUT_SECONDS_PER_MIB
+        size = max(self._frame_size, self._buffered)
+        return now > self._started_at + self._timeout + size / MIB * FRAME_TIMEOUT_SECONDS_PER_MIB
 
     def release(self) -> None:
-        """Give back what the frame took: it never becomes whole."""
-        self._budget.held -= self._held
-        self._held = 0
+        """Return the bytes of an abandoned frame to the budget."""
+        self._budget.held -= self._buffered
+        self._buffered = 0

@@ -1,4 +1,4 @@
-"""How a link's answers leave: to a base peer in the order of its requests, to an extended peer with the number of each."""
+"""Sends a link's responses: in request order to a base peer, tagged with the request number to an extended peer."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ _log = Logger()
 
 
 class Answering:
-    """The answers of one link.
+    """Encodes and sends the responses of one link.
 
     Attributes:
-        turns: the answers to a base peer that wait for one that is not ready.
-        later: how many answers to an extended peer are not ready.
-        last_payload_of, last_payload: the answer to an extended peer that was encoded last, and its payload.
+        turns: responses to a base peer that are queued after one that is not ready.
+        later: the number of deferred responses to an extended peer.
+        last_payload_of, last_payload: the response most recently encoded for an extended peer, and its payload.
     """
 
     __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "turns")
@@ -49,49 +49,49 @@ class Answering:
 
     @property
     def pending(self) -> int:
-        """How many answers are not ready, or wait for one that is not."""
+        """The number of responses that are not ready or are queued after one that is not."""
         return len(self.turns) + self.later
 
     # Base peers
 
     def answer(self, answer: Any, message_type: int) -> None:
-        """Send an answer in its turn: after those of the requests that came before."""
+        """Send a response to a base peer, after the responses to all earlier requests."""
         if not isinstance(answer, Deferred):
             self.turns.take(self._encoded(answer))
             return
-        turn = self.turns.hold()
+        slot = self.turns.hold()
         started = time.perf_counter()
         answer.addCallback(self._encoded)
         answer.addErrback(self._failed, message_type)
-        answer.addCallback(self._turn_done, turn, message_type, started)
+        answer.addCallback(self._fill_slot, slot, message_type, started)
 
-    def _encoded(self, answer: Message | None) -> bytes:
-        if answer is None:
+    def _encoded(self, response: Message | None) -> bytes:
+        if response is None:
             return b""
         factory = self._factory
-        if answer is not factory.last_answer:
-            factory.last_frame = answer.encode_frame()
-            factory.last_answer = answer
-        factory.metrics.meter(answer.TYPE).sent += 1
+        if response is not factory.last_answer:
+            factory.last_frame = response.encode_frame()
+            factory.last_answer = response
+        factory.metrics.meter(response.TYPE).sent += 1
         frame: bytes = factory.last_frame
         return frame
 
     def _failed(self, failure: Failure, message_type: int) -> bytes:
         return self._encoded(self.internal_error(message_type, failure))
 
-    def _turn_done(self, frame: bytes, turn: Turn, message_type: int, started: float) -> None:
+    def _fill_slot(self, frame: bytes, slot: Turn, message_type: int, started: float) -> None:
         self._factory.metrics.meter(message_type).took(time.perf_counter() - started)
-        self.turns.fill(turn, frame)
+        self.turns.fill(slot, frame)
         self._link.answered()
 
     # Extended peers
 
     def reply(self, answer: Message, message_type: int, extension: Extension) -> None:
-        """Send an answer to an extended peer; an error in its place where it is no message, or the peer would not take it."""
+        """Send a response to an extended peer. Send an error instead if it cannot be encoded or is too large."""
         link, exchange = self._link, extension.exchange
         try:
             payload = answer.encode_payload()
-        except Exception:  # noqa: BLE001 - a handler's bug is its own; the peer hears that there was one
+        except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
             answer = self.internal_error(message_type, extension=extension)
             payload = answer.encode_payload()
         head = PLAIN_HEAD if exchange is None else reply_head(exchange)
@@ -113,13 +113,15 @@ class Answering:
         link.put_frame(answer.TYPE, head + payload)
 
     def count_repeated(self, count: int) -> int:
-        """Count answers that were sent as `last_payload` again; return 0, the count of those to come."""
+        """Count responses that reused `last_payload`. Return 0, the caller's new count."""
         if count:
             self._factory.metrics.meter(self.last_payload_of.TYPE).sent += count
         return 0
 
-    def reply_later(self, answer: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None) -> None:
-        """Send an answer to an extended peer when it is ready. ``done`` is called when the request is dealt with."""
+    def reply_later(
+        self, response: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None
+    ) -> None:
+        """Send a response to an extended peer when its Deferred fires. ``done`` is called at that point too."""
         self.later += 1
         started = time.perf_counter()
 
@@ -134,12 +136,12 @@ class Answering:
                 self.reply(result, message_type, extension)
             self._link.answered()
 
-        answer.addBoth(ready)
+        response.addBoth(ready)
 
     # Errors
 
     def internal_error(self, message_type: int, failure: Failure | None = None, extension: Extension | None = None) -> GenericError:
-        """Log a handler's failure and return what the peer hears of it: a reference, nothing of the cause."""
+        """Log a handler's failure and return the error for the peer, which has a log reference but hides the cause."""
         reference = secrets.token_hex(4)
         trace = extension.trace if extension is not None else None
         traced = f" {label(trace)}" if trace is not None else ""
@@ -155,23 +157,23 @@ class Answering:
         self._factory.metrics.meter(message_type).errors += 1
         return GenericError(ErrorCode.INTERNAL_ERROR, 0, f"internal error, reference {reference}{traced}")
 
-    def refuse(self, fault: Fault, extension: Extension | None = None) -> None:
-        """Tell the peer of a fault; an error is never answered by an error, nor is an answer."""
+    def refuse(self, error: Fault, extension: Extension | None = None) -> None:
+        """Send an error for an invalid frame, unless that frame was itself an error or a response."""
         link = self._link
-        meter = self._factory.metrics.meter(fault.message_type)
+        meter = self._factory.metrics.meter(error.message_type)
         meter.errors += 1
-        if fault.message_type == GenericError.TYPE or (extension is not None and extension.reply):
+        if error.message_type == GenericError.TYPE or (extension is not None and extension.reply):
             return
         if link.extended:
-            answer = fault.answer(extended=True)
-            exchange = extension.exchange if extension is not None else fault.exchange
-            self._factory.metrics.meter(answer.TYPE).sent += 1
-            more = More(retry_after=fault.retry_after_ms) if fault.retry_after_ms else None
+            response = error.answer(extended=True)
+            exchange = extension.exchange if extension is not None else error.exchange
+            self._factory.metrics.meter(response.TYPE).sent += 1
+            more = More(retry_after=error.retry_after_ms) if error.retry_after_ms else None
             full = Extension(exchange, exchange is not None, more=more)
-            link.put_frame(answer.TYPE, encode_extension(full, answer.encode_payload()))
+            link.put_frame(response.TYPE, encode_extension(full, response.encode_payload()))
             return
-        frame = self._encoded(fault.answer(extended=False))
-        if fault.takes_turn:
+        frame = self._encoded(error.answer(extended=False))
+        if error.takes_turn:
             self.turns.take(frame)
         else:
             link.put(frame)

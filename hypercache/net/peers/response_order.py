@@ -1,4 +1,4 @@
-"""Answers leave in the order of their requests, also where a later one is ready first (wire-protocol.md, section 2)."""
+"""Queue that sends responses in request order, even if a later one is ready first (wire-protocol.md, section 2)."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ if TYPE_CHECKING:
 
 
 class Turn(msgspec.Struct):
-    """The place of one answer in the row; ``frame`` is None until it is ready, and empty for no answer."""
+    """A position in the response queue. ``frame`` is None until the response is ready, and empty if there is none."""
 
     frame: bytes | None = None
 
 
 class Turns:
-    """The row of answers that wait for one that is not ready.
+    """Queues responses that follow one that is not ready.
 
     Args:
-        put: takes each frame when its turn has come.
+        put: called with each frame, in request order.
     """
 
     __slots__ = ("_put", "row")
@@ -34,23 +34,23 @@ class Turns:
         return len(self.row)
 
     def take(self, frame: bytes) -> None:
-        """Take an answer that is ready."""
+        """Send a ready response, or queue it if an earlier one is pending."""
         if self.row:
             self.row.append(Turn(frame))
         else:
             self._put(frame)
 
     def hold(self) -> Turn:
-        """Return the place of an answer that comes later."""
-        turn = Turn()
-        self.row.append(turn)
-        return turn
+        """Reserve a slot for a deferred response."""
+        slot = Turn()
+        self.row.append(slot)
+        return slot
 
-    def fill(self, turn: Turn, frame: bytes) -> None:
-        """Take the answer of a place, and let go what waited for it."""
-        turn.frame = frame
-        row = self.row
-        while row and row[0].frame is not None:
-            ready = row.popleft().frame
+    def fill(self, slot: Turn, frame: bytes) -> None:
+        """Fill a reserved slot, and send the responses that it was blocking."""
+        slot.frame = frame
+        queue = self.row
+        while queue and queue[0].frame is not None:
+            ready = queue.popleft().frame
             if ready:
                 self._put(ready)

@@ -1,4 +1,4 @@
-"""Requests that are sent again when no answer comes, where that is safe."""
+"""Request retries with exponential backoff."""
 
 from __future__ import annotations
 
@@ -35,26 +35,26 @@ RETRYABLE_CODES: Final = frozenset(
         ErrorCode.SHUTTING_DOWN,
     )
 )
-"""Errors of a peer that another attempt may not meet (wire-protocol.md, section 2)."""
+"""Error codes that indicate a transient failure (wire-protocol.md, section 2)."""
 
 
 _log = Logger()
 
 
 class Retrying:
-    """Sends requests, and sends them again.
+    """Sends requests and retries them when that is safe.
 
-    A message that was written is written again only where its class is IDEMPOTENT; one of which nothing was written always may be.
-    The wait before each further attempt doubles, is drawn at random from its upper half, and is as long at least as the peer asks.
+    A request that was written is retried only if its class is IDEMPOTENT; one that was never written can always be retried. The
+    backoff doubles with each attempt, is jittered within its upper half, and is at least the peer's retry-after delay.
 
     Args:
-        attempts: how often a request is tried at most (the setting ``cluster.request_attempts``).
-        timeout: how long one attempt may take, in seconds (the setting ``cluster.request_timeout``).
-        first_seconds: the longest first wait.
-        max_seconds: the longest wait, but for what a peer asks.
+        attempts: the maximum number of attempts (the setting ``cluster.request_attempts``).
+        timeout: the timeout of one attempt, in seconds (the setting ``cluster.request_timeout``).
+        first_seconds: the maximum delay before the first retry.
+        max_seconds: the maximum delay, unless the peer requests a longer one.
 
     Attributes:
-        repeated: how many attempts were made that were not the first.
+        repeated: the number of retries so far.
     """
 
     def __init__(
@@ -82,21 +82,20 @@ class Retrying:
         within: float | None = None,
         extension: Extension | None = None,
     ) -> Any:
-        """Send a request until it is answered.
+        """Send a request, with retries.
 
         Args:
-            message: the request; its class says what answers it, and whether it may be sent twice.
-            link_for: returns the link of an attempt, None where there is none now; called anew for each.
-            within: seconds until there must be an answer, all attempts and waits included; None for as many as all attempts may
-                take.
-            extension: what goes with it, beside the number of the exchange.
+            message: the request. Its class defines the response type and whether it is idempotent.
+            link_for: called before each attempt; returns the link to use, or None if there is none.
+            within: the overall timeout in seconds, including backoff. None means attempts times the per-attempt timeout.
+            extension: extension fields to send in addition to the request number.
 
         Returns:
-            The answer.
+            The response.
 
         Raises:
-            RequestError: the last attempt's, where no further one may be made: there were enough, the error is not one that another
-                attempt may not meet, the message was written and is not idempotent, or the time is up before the next.
+            RequestError: the last attempt's error, if the attempts are used up, the error is not transient, the message was written
+                and is not idempotent, or the next attempt would start after the deadline.
         """
         clock = self._clock
         deadline = clock.seconds() + (self._timeout * self._attempts if within is None else within)
@@ -105,13 +104,13 @@ class Retrying:
             timeout = min(self._timeout, deadline - clock.seconds())
             written = False
             try:
-                answer = self._send(message, link_for(), timeout, extension)
+                response = self._send(message, link_for(), timeout, extension)
                 written = True
-                return await answer
+                return await response
             except RequestError as error:
                 wait = self._wait_seconds(attempt, error)
-                again = not written or (message.IDEMPOTENT and _is_retryable(error))
-                if not again or attempt >= self._attempts or clock.seconds() + wait >= deadline:
+                retry = not written or (message.IDEMPOTENT and _is_retryable(error))
+                if not retry or attempt >= self._attempts or clock.seconds() + wait >= deadline:
                     raise
                 _log.debug("attempt {attempt} of {name} failed: {error}", attempt=attempt, name=type(message).__name__, error=error)
             await deferLater(clock, wait)
@@ -119,19 +118,19 @@ class Retrying:
             self.repeated += 1
 
     def _send(self, message: Message, link: PeerLink | None, timeout: float, extension: Extension | None) -> Deferred[Any]:
-        """Write a request; return what fires with its answer.
+        """Write a request and return a Deferred for its response.
 
         Raises:
             RequestError: nothing was written.
         """
         if link is None:
             raise LinkLostError("there is no link to send it over")
-        answer: Deferred[Any] = Deferred()
-        link.ask(message, sink_of(answer), timeout=timeout, extension=extension)
-        return answer
+        response: Deferred[Any] = Deferred()
+        link.ask(message, sink_of(response), timeout=timeout, extension=extension)
+        return response
 
     def _wait_seconds(self, failures: int, error: RequestError) -> float:
-        """Return how long to wait after so many failures, of which the last is given."""
+        """Return the delay after ``failures`` failed attempts, the last of which raised ``error``."""
         wait = self._backoff.jittered(failures - 1, self._rng)
         if isinstance(error, RefusedError) and error.retry_after is not None:
             wait = max(wait, error.retry_after)
@@ -139,7 +138,7 @@ class Retrying:
 
 
 def _is_retryable(error: RequestError) -> bool:
-    """Say whether another attempt may fare better than one that failed so."""
+    """Return whether the error is transient."""
     if isinstance(error, RefusedError):
         return error.code in RETRYABLE_CODES
     return isinstance(error, LinkLostError | DeadlineError | BusyError)

@@ -1,4 +1,4 @@
-"""What can be sent over a link: messages, requests, and transfers on streams of their own."""
+"""Sending half of a link: one-way messages, requests and streams."""
 
 from __future__ import annotations
 
@@ -28,27 +28,27 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 URGENT_TYPES: Final = frozenset((*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0x1C, Heartbeat.TYPE, HeartbeatResponse.TYPE))
-"""What goes before all else: Raft, but for snapshots and proposals, and heartbeats."""
+"""Types that are sent before all others: heartbeats, and Raft messages except snapshots and proposals."""
 
 
 class SendingLink(Protocol):
-    """The sending half of a link.
+    """The sending half of `PeerLink`.
 
     Attributes:
-        state: where in its life cycle it is.
-        usable: requests may be sent: the link is connected, and not on its way down.
-        extended: Hello agreed on version 0x02.
-        capabilities: what both sides can do.
-        address: where it is connected from or to.
+        state: the life-cycle state.
+        usable: requests may be sent, because the link is connected and not closing.
+        extended: the handshake negotiated version 0x02.
+        capabilities: the capabilities that both sides have.
+        address: the remote address.
         connected_now: whether the connection is open.
-        outgoing: what is on its way to the peer.
-        longest: by the type byte: the longest payload that one frame may have, in bytes.
-        exchanges: what was asked and is not answered.
-        streams: bulk transfers.
-        departures: the messages on their way that exceed a frame.
-        kept: long commands that both ends keep.
-        line: sends in compiled code (`hypercache/core/peers/sender.pxi`); None without that, to a base peer, and where there are
-            layers.
+        outgoing: the write queue.
+        longest: the maximum payload of one frame in bytes, indexed by message type.
+        exchanges: the requests that await a response.
+        streams: the multiplexer for bulk transfers.
+        departures: fragments and sends messages that exceed one frame.
+        kept: large forwarded commands that both ends retain.
+        line: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core, for a base peer, or if the
+            link has frame layers.
     """
 
     transport: Any
@@ -70,27 +70,27 @@ class SendingLink(Protocol):
             most=factory.settings.streams_max,
             metrics=factory.metrics,
             send_urgent=self._send_urgent,
-            stir=self._stir,
+            stir=self._schedule_flush,
         )
         self.departures = Departures(self)
         self.kept = KeptCommands(self)
         self.line: Any = None
-        # Who is paused while the peer does not read.
+        # Producers to pause while the peer is not reading.
         self._producers: list[Any] = []
         self._sending = True
 
     @property
     def writable(self) -> bool:
-        """Whether the transport takes more; while it does not, nothing but answers should be sent."""
+        """Whether the transport accepts more data. While it does not, only responses should be sent."""
         return self.connected_now and self.outgoing.writable
 
     def send(self, message: Message, extension: Extension | None = None) -> None:
-        """Send a message: with what this read makes, or at the end of this turn of the reactor.
+        """Queue a message. It is written after the current read or at the end of this reactor iteration.
 
-        A base peer gets it without the extension.
+        The extension is omitted for a base peer.
 
         Raises:
-            MessageTooLargeError: the peer would not take it.
+            MessageTooLargeError: the message exceeds the peer's limit.
         """
         if self.extended:
             body = message.encode_body()
@@ -104,16 +104,16 @@ class SendingLink(Protocol):
         self.factory.metrics.meter(message.TYPE).sent += 1
 
     def carries(self, message_type: int) -> int:
-        """Return how long a payload of a type may be, in bytes: it travels in parts where the peer knows streams."""
+        """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
         if message_type in LONG_TYPES and self.extended and self.capabilities & Capability.MULTIPLEXING:
             return TRANSFER_MAX_BYTES
         return self.longest[message_type]
 
     def check_size(self, message_type: int, size: int) -> None:
-        """Hold a payload against what the peer takes; one that is too long would cost the link.
+        """Check a payload size against the peer's limit. The peer would close the link on an oversized frame.
 
         Raises:
-            MessageTooLargeError: it is too long.
+            MessageTooLargeError: the payload is too large.
         """
         if size > self.longest[message_type] and size > self.carries(message_type):
             raise MessageTooLargeError(
@@ -122,7 +122,7 @@ class SendingLink(Protocol):
             )
 
     def send_frame(self, frame: bytes, message_type: int) -> None:
-        """Send a whole version 0x01 frame: one of the handshake."""
+        """Send an encoded version 0x01 frame of the handshake."""
         self.factory.metrics.meter(message_type).sent += 1
         self.put(frame)
 
@@ -130,20 +130,20 @@ class SendingLink(Protocol):
         """Send a request.
 
         Args:
-            message: the request; its class says what answers it.
-            timeout: seconds until the answer must be there; None for the setting ``cluster.request_timeout``.
-            extension: what goes with it, beside the number of the exchange.
+            message: the request. Its class defines the response type.
+            timeout: seconds to wait for the response; None for the setting ``cluster.request_timeout``.
+            extension: extension fields to send in addition to the request number.
 
         Returns:
-            Fires with the answer; fails with a RequestError: RefusedError where the answer is a GenericError, BusyError where too
-            much waits already and nothing was sent, DeadlineError, or LinkLostError; or with MessageTooLargeError.
+            A Deferred that fires with the response. It fails with RefusedError if the response is a GenericError, with BusyError if
+            too many requests are pending (nothing was sent), or with DeadlineError, LinkLostError or MessageTooLargeError.
         """
-        answer: Deferred[Any] = Deferred()
+        response: Deferred[Any] = Deferred()
         try:
-            self.ask(message, sink_of(answer), timeout=timeout, extension=extension)
+            self.ask(message, sink_of(response), timeout=timeout, extension=extension)
         except (RequestError, MessageTooLargeError) as error:
             return fail(error)
-        return answer
+        return response
 
     def ask(
         self,
@@ -154,22 +154,22 @@ class SendingLink(Protocol):
         extension: Extension | None = None,
         stream: Stream | None = None,
     ) -> int:
-        """Send a request whose answer goes to a callback.
+        """Send a request and pass its response to a callback.
 
         Args:
             message: the request.
-            sink: is called with the request's number and the answer, or the RequestError in its place.
-            timeout: as of `request`.
-            extension: as of `request`.
-            stream: the stream that the request travels on; the answer needs none.
+            sink: called with the request number and either the response or a RequestError.
+            timeout: as for `request`.
+            extension: as for `request`.
+            stream: the stream to send the request on. The response does not use it.
 
         Returns:
-            The request's number.
+            The request number.
 
         Raises:
             LinkLostError: the link is closed.
-            BusyError: too much waits already.
-            MessageTooLargeError: the peer would not take it.
+            BusyError: too many requests are pending.
+            MessageTooLargeError: the message exceeds the peer's limit.
         """
         self.check_room()
         factory = self.factory
@@ -185,21 +185,21 @@ class SendingLink(Protocol):
             if extension is None and stream is None:
                 head = request_head(number)
             else:
-                own = extension or Extension()
+                given = extension or Extension()
                 stream_id = stream.stream_id if stream is not None else 0
-                head = encode_extension(Extension(number, False, stream_id, own.stamp, own.trace, None, False, own.more), b"")
+                head = encode_extension(Extension(number, False, stream_id, given.stamp, given.trace, None, False, given.more), b"")
             pieces = (head, *message.encode_pieces())
             size = sum(map(len, pieces))
             self.check_size(message.TYPE, size)
-            is_long = size > self.longest[message.TYPE]
+            is_large = size > self.longest[message.TYPE]
             payload: Payload
-            if is_long:
+            if is_large:
                 timeout += transfer_seconds(self.departures.waiting_bytes + size)
                 payload = Pieces(*pieces)
             else:
                 payload = b"".join(pieces)
             self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
-            if stream is None and not is_long:
+            if stream is None and not is_large:
                 self.put_frame(message.TYPE, payload)
             else:
                 try:
@@ -212,41 +212,41 @@ class SendingLink(Protocol):
     def ask_run(
         self,
         message_type: int,
-        answer_type: int,
+        response_type: int,
         first: int,
         payloads: Sequence[Payload],
         sink: Sink,
         stream: Stream | None = None,
     ) -> None:
-        """Send requests of one type whose payloads are encoded already, for the bulk of all traffic.
+        """Send a batch of pre-encoded requests of one type. Most traffic takes this path.
 
         Args:
-            message_type: their type.
-            answer_type: that of their answers.
-            first: the number of the first; the others follow (`hypercache.net.peers.pending_requests.Numbers`).
-            payloads: of an extended link with their extensions, which carry the numbers; else whole frames.
-            sink: takes the answers.
-            stream: the stream that they travel on; their extensions name it.
+            message_type: the type of the requests.
+            response_type: the type of the responses.
+            first: the number of the first request; the rest follow consecutively.
+            payloads: on an extended link, payloads whose extensions carry the request numbers; otherwise complete frames.
+            sink: the response callback.
+            stream: the stream to send them on, which their extensions must name.
 
         Raises:
-            LinkLostError: the link is closed, or the stream is.
-            BusyError: the stream has no room for them all, or the numbers have gone round and are still waited for.
+            LinkLostError: the link or the stream is closed.
+            BusyError: the stream has no capacity for all of them, or the numbers have wrapped around and are still pending.
         """
         count = len(payloads)
         timeout = self.factory.settings.bulk_timeout
         size = max(map(len, payloads))
         if size > TRANSFER_PART_BYTES:
             payloads = [joined(payload) if len(payload) <= self.longest[message_type] else payload for payload in payloads]
-        is_long = self.extended and size > self.longest[message_type]
-        if is_long:
+        is_large = self.extended and size > self.longest[message_type]
+        if is_large:
             timeout += transfer_seconds(self.departures.waiting_bytes + sum(map(len, payloads)))
-        self._expect(message_type, first, answer_type, sink, timeout, count)
-        if stream is not None or is_long:
-            for place, payload in enumerate(payloads):
+        self._expect(message_type, first, response_type, sink, timeout, count)
+        if stream is not None or is_large:
+            for index, payload in enumerate(payloads):
                 try:
                     self._put_on(stream, message_type, payload)
                 except RequestError:
-                    for number in range(first + place, first + count):
+                    for number in range(first + index, first + count):
                         self.exchanges.forget(number)
                     raise
         elif self.extended:
@@ -255,25 +255,25 @@ class SendingLink(Protocol):
         else:
             self.put(b"".join(payloads))  # type: ignore[arg-type]
 
-    def ask_made(self, message_type: int, answer_type: int, number: int, frame: bytes, sink: Sink) -> None:
-        """Send a request of an extended link that is a whole frame already, as several links are sent; only while `takes_made`.
+    def ask_made(self, message_type: int, response_type: int, number: int, frame: bytes, sink: Sink) -> None:
+        """Send a request as a complete version 0x02 frame, which several links can share. Requires `takes_made`.
 
-        It leaves at once, or with the answers to a read that is under way. The arguments and errors are as of `ask_run`.
+        The frame is written immediately, or with the responses of the current read. Arguments and errors are as for `ask_run`.
         """
-        self._expect(message_type, number, answer_type, sink, self.factory.settings.bulk_timeout)
+        self._expect(message_type, number, response_type, sink, self.factory.settings.bulk_timeout)
         self.outgoing.put_made(frame, at_once=not self.outgoing.batching)
 
     def takes_made(self, message_type: int, frame: bytes) -> bool:
-        """Say whether a frame can go as it is: no layer works on it, it need not travel in parts, and is not to wait for others."""
+        """Return whether a complete frame can be sent unchanged: no frame layers, no fragmentation and no batch delay."""
         is_plain = self.outgoing.encode is encode_frames and not self.factory.settings.batch.delay
         return is_plain and len(frame) <= self.longest[message_type]
 
     def check_room(self) -> None:
-        """Say whether a request may be sent.
+        """Check that a request may be sent.
 
         Raises:
-            LinkLostError: the link is closed, or about to be.
-            BusyError: `REQUESTS_MAX_COUNT` are not answered yet.
+            LinkLostError: the link is closed or closing.
+            BusyError: `REQUESTS_MAX_COUNT` requests are pending.
         """
         if not self.usable:
             raise LinkLostError(f"the link to {self.address} is closed")
@@ -282,11 +282,11 @@ class SendingLink(Protocol):
             raise BusyError(f"{REQUESTS_MAX_COUNT} requests to {self.address} are not answered yet")
 
     def open_stream(self) -> Stream:
-        """Return a new stream, for a transfer that must not hold up anything else.
+        """Open a stream for a bulk transfer that must not block other traffic.
 
         Raises:
-            LinkLostError: the link is closed, or the peer knows no streams.
-            BusyError: too many are open.
+            LinkLostError: the link is closed, or the peer does not support streams.
+            BusyError: too many streams are open.
         """
         self.check_room()
         if not self.capabilities & Capability.MULTIPLEXING:
@@ -299,36 +299,36 @@ class SendingLink(Protocol):
         Raises:
             BusyError: the stream is full.
             LinkLostError: the stream has ended.
-            MessageTooLargeError: the peer would not take it.
+            MessageTooLargeError: the message exceeds the peer's limit.
         """
-        own = extension or Extension()
-        full = Extension(None, False, stream.stream_id, own.stamp, own.trace, None, False, own.more)
+        given = extension or Extension()
+        full = Extension(None, False, stream.stream_id, given.stamp, given.trace, None, False, given.more)
         payload = encode_extension(full, message.encode_body())
         self.check_size(message.TYPE, len(payload))
         self._put_on(stream, message.TYPE, payload)
         self.factory.metrics.meter(message.TYPE).sent += 1
 
     def register_producer(self, producer: Any) -> None:
-        """Have an `IPushProducer` paused while the peer does not read, resumed when it does, and stopped when the link is lost."""
+        """Register an `IPushProducer`. It is paused while the peer is not reading, and stopped when the link is lost."""
         self._producers.append(producer)
         if not self.writable:
             producer.pauseProducing()
 
     def unregister_producer(self, producer: Any) -> None:
-        """Leave a producer alone from now on."""
+        """Unregister a producer, if it is registered."""
         if producer in self._producers:
             self._producers.remove(producer)
 
     def put(self, frames: bytes) -> None:
-        """Send whole frames that are counted already."""
+        """Queue complete frames. The caller updates the metrics."""
         if self.connected_now:
             self.outgoing.put(frames)
 
     def put_frame(self, message_type: int, payload: Payload) -> None:
-        """Send a payload of version 0x02 that is counted already; what exceeds a frame goes in parts.
+        """Queue a version 0x02 payload, fragmented if it exceeds one frame. The caller updates the metrics.
 
         Raises:
-            BusyError: there is no stream for the parts.
+            BusyError: no stream is available for the fragments.
         """
         if not self.connected_now:
             return
@@ -340,7 +340,7 @@ class SendingLink(Protocol):
             self.outgoing.put((message_type, payload))
 
     def _put_on(self, stream: Stream | None, message_type: int, payload: Payload) -> None:
-        """Send a payload of version 0x02 on a stream, on the link's own where there is none, or in parts."""
+        """Queue a version 0x02 payload on ``stream``. Use `put_frame` if that is None or the payload exceeds one frame."""
         if stream is not None and len(payload) <= self.longest[message_type]:
             stream.put(message_type, payload)  # type: ignore[arg-type]
         else:
@@ -351,19 +351,19 @@ class SendingLink(Protocol):
             self.factory.metrics.meter(message.TYPE).sent += 1
             self.outgoing.put_urgent((message.TYPE, PLAIN_HEAD + message.encode_body()))
 
-    def _stir(self) -> None:
+    def _schedule_flush(self) -> None:
         if self.connected_now:
             self.outgoing.stir()
 
-    def _expect(self, message_type: int, number: int, answer_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
-        """Have answers go to ``sink``, and count and time their requests."""
+    def _expect(self, message_type: int, number: int, response_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
+        """Register ``sink`` for the responses, and count and time the requests."""
         meter = self.factory.metrics.meter(message_type)
         meter.sent += count
         now = self.factory.clock.seconds()
-        self.exchanges.expect(number, answer_type, sink, now + timeout, count, round_trips=meter.round_trips, started=now)
+        self.exchanges.expect(number, response_type, sink, now + timeout, count, round_trips=meter.round_trips, started=now)
 
     def _tell_producers(self) -> None:
-        """Pause or resume who sends, where the peer has stopped or begun to read."""
+        """Pause or resume the producers if `writable` has changed."""
         writable = self.writable
         if writable != self._sending:
             self._sending = writable
@@ -373,11 +373,11 @@ class SendingLink(Protocol):
                 else:
                     producer.pauseProducing()
                 if self._sending is not writable:
-                    # What one of them sent has changed it, and all have been told so.
+                    # A producer's write changed the state again, and a nested call has notified all producers.
                     break
 
     def _stop_producers(self) -> None:
-        """Tell who sends that nothing can be sent any more."""
+        """Stop all producers, because the link is lost."""
         producers, self._producers = self._producers, []
         for producer in producers:
             producer.stopProducing()

@@ -1,4 +1,4 @@
-"""Who a message says that it is from, against whose link it came over (wire-protocol.md, section 2)."""
+"""Check that a message's claimed sender matches the identity of its link (wire-protocol.md, section 2)."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 def impostor(link: PeerLink, node_id: int) -> GenericError | None:
-    """Return the refusal of a message in another's name, and close its link; None where the sender is who it says.
+    """If ``node_id`` is not the link's peer, close the link and return the error to send. Otherwise return None.
 
-    A base peer has no Hello to be held to.
+    Base peers are not checked, because they send no Hello.
     """
     if not link.extended or link.node_id == node_id:
         return None

@@ -1,4 +1,4 @@
-"""How a link ends in good order: nothing new is asked, what was asked is answered, and both sides say Goodbye."""
+"""Graceful link shutdown: both sides send Goodbye, stop sending requests and finish the pending ones."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
 
 _REASON_MAX_CHARACTERS = 63
-"""What fits the length byte of a reason whatever its characters are."""
+"""Fits the one-byte length field even if every character takes 4 bytes in UTF-8."""
 
 
 class Farewell:
-    """The end of one link. It may take `LINK_LINGER_SECONDS`, which is how long the state CLOSING lasts."""
+    """The graceful shutdown of one link. It is limited to `LINK_LINGER_SECONDS`, the timeout of the CLOSING state."""
 
-    __slots__ = ("_heard", "_link", "_said")
+    __slots__ = ("_link", "_received", "_sent")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
-        self._said = False
-        self._heard = False
+        self._sent = False
+        self._received = False
 
     @property
     def begun(self) -> bool:
-        """Whether one side has said Goodbye."""
-        return self._said or self._heard
+        """Whether either side has sent Goodbye."""
+        return self._sent or self._received
 
     def begin(self, code: int, reason: str) -> None:
-        """Say Goodbye. ``code`` is an error code that tells why, or 0."""
+        """Send Goodbye. ``code`` is the error code that gives the reason, or 0."""
         link = self._link
         if self.begun:
             return
@@ -38,26 +38,26 @@ class Farewell:
             link.lose(reason)
             return
         link.ending = reason
-        self._say(code, reason)
+        self._send_goodbye(code, reason)
 
     def heard(self, goodbye: Goodbye) -> None:
-        """Ask nothing more, and answer what the peer has asked."""
+        """Handle the peer's Goodbye: stop sending requests, but finish responding to the peer's."""
         link = self._link
         if not link.ending:
             link.ending = f"the peer says goodbye: {goodbye.reason}"
-        self._heard = True
-        if not self._said:
-            self._say(goodbye.code, "goodbye")
+        self._received = True
+        if not self._sent:
+            self._send_goodbye(goodbye.code, "goodbye")
         self.check()
 
     def check(self) -> None:
-        """Close once both sides have said goodbye and nothing is open any more."""
+        """Close the link once both sides have sent Goodbye and no request, response or stream is pending."""
         link = self._link
-        if self._said and self._heard and not (len(link.exchanges) or len(link.streams) or link.answers_pending):
+        if self._sent and self._received and not (len(link.exchanges) or len(link.streams) or link.answers_pending):
             link.lose(link.ending)
 
-    def _say(self, code: int, reason: str) -> None:
-        self._said = True
+    def _send_goodbye(self, code: int, reason: str) -> None:
+        self._sent = True
         self._link.send(Goodbye(code, reason[:_REASON_MAX_CHARACTERS]))
         self._link.machine.close()
         self.check()

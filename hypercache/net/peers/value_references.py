@@ -1,7 +1,8 @@
-"""Long commands that both ends of a link keep for a moment, so that a value need not travel back to the replica that forwarded it.
+"""Value references, which avoid sending a large value back to the replica that forwarded the write.
 
-The node that forwards them keeps the message. The primary then tells it a *reference* in the place of a value that it finds there:
-the number of the exchange, and where in its commands the value stands. Whatever either side no longer has travels whole.
+The forwarding node briefly retains the Command message. When the primary replicates a value that it finds in that message, it sends
+a *reference* instead: the request number and the value's offset and size. If either side has already dropped the message, the full
+value is sent.
 """
 
 from __future__ import annotations
@@ -25,102 +26,102 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import Command
 
 _REFERENCE: Final = struct.Struct(">III")
-_HEAD: Final = re.compile(rb"([*$])(\d{1,10})\r\n")
-_HEADS_COUNT: Final = 16
-"""So many heads of arrays and strings are read for each long value that a message has room for: the rest is not worth the time."""
+_RESP_HEADER: Final = re.compile(rb"([*$])(\d{1,10})\r\n")
+_HEADERS_PER_VALUE: Final = 16
+"""Limits parsing time: the number of RESP headers scanned for each large value that could fit in the message."""
 
 
 class _Sent(msgspec.Struct):
     commands: bytes
-    unnamed_bytes: int  # how much of them no reference has named yet
+    unnamed_bytes: int  # bytes not yet covered by a reference
 
 
 class KeptCommands:
-    """Those of one link: what this node has sent over it, and what its peer says that it keeps."""
+    """The retained commands of one link: those that this node sent, and those that the peer flagged as retained."""
 
     def __init__(self, link: SendingLink) -> None:
         self._link = link
         self._clock = link.factory.clock
         self._sent: dict[int, _Sent] = {}
         self._sent_bytes = 0
-        # By the hash of a value: exchange, commands and place of each that has it.
+        # Maps a value's hash to the (request number, commands, offset) of each occurrence.
         self._received: dict[int, deque[tuple[int, bytes, int]]] = {}
-        self._forgetting = False
+        self._expiry_scheduled = False
 
-    # At the node that forwards
+    # On the forwarding node
 
     def ask(self, message: Command, sink: Sink, **options: Any) -> None:
-        """Send commands as `SendingLink.ask` does, and keep them where there is room."""
+        """Send commands with `SendingLink.ask`, and retain them if `KEPT_COMMANDS_MAX_BYTES` allows."""
         size = len(message.commands)
         if self._sent and self._sent_bytes + size > KEPT_COMMANDS_MAX_BYTES:
             self._link.ask(message, sink, **options)
             return
 
-        def answered(number: int, answer: Any) -> None:
+        def on_response(number: int, answer: Any) -> None:
             if number in self._sent:
-                # For longer than the primary refers to them.
+                # Retain them for longer than the primary may refer to them.
                 self._clock.callLater(2 * KEPT_COMMANDS_SECONDS, self._drop, number)
             sink(number, answer)
 
         flagged = msgspec.structs.replace(message, flags=message.flags | CommandFlag.KEPT)
-        self._sent[self._link.ask(flagged, answered, **options)] = _Sent(message.commands, size)
+        self._sent[self._link.ask(flagged, on_response, **options)] = _Sent(message.commands, size)
         self._sent_bytes += size
 
     def value_at(self, reference: bytes) -> bytes | None:
-        """Return the value that a reference names; None where that is kept no longer, or never was."""
+        """Resolve a reference. Return None if it is invalid or the commands are no longer retained."""
         if len(reference) != _REFERENCE.size:
             return None
-        number, begin, size = _REFERENCE.unpack(reference)
+        number, offset, size = _REFERENCE.unpack(reference)
         sent = self._sent.get(number)
-        if sent is None or begin + size > len(sent.commands):
+        if sent is None or offset + size > len(sent.commands):
             return None
         sent.unnamed_bytes -= size
         if sent.unnamed_bytes < KEPT_VALUE_MIN_BYTES:
             self._drop(number)
-        return sent.commands[begin : begin + size]
+        return sent.commands[offset : offset + size]
 
     def _drop(self, number: int) -> None:
         sent = self._sent.pop(number, None)
         if sent is not None:
             self._sent_bytes -= len(sent.commands)
 
-    # At the primary
+    # On the primary
 
     def received(self, number: int, commands: bytes) -> None:
-        """Take note of commands that the peer keeps; its bound on them holds here, too."""
+        """Index the large values in commands that the peer retains. The peer's size limit also limits this index."""
         view = memoryview(commands)
-        for begin, size in _long_strings(commands):
-            self._received.setdefault(xxh3_64_intdigest(view[begin : begin + size]), deque()).append((number, commands, begin))
-        if not self._forgetting:
-            self._forgetting = True
-            self._clock.callLater(KEPT_COMMANDS_SECONDS, self._forget)
+        for offset, size in _large_arguments(commands):
+            self._received.setdefault(xxh3_64_intdigest(view[offset : offset + size]), deque()).append((number, commands, offset))
+        if not self._expiry_scheduled:
+            self._expiry_scheduled = True
+            self._clock.callLater(KEPT_COMMANDS_SECONDS, self._expire_received)
 
     def reference_to(self, value: bytes) -> bytes | None:
-        """Return what names a value to the peer, once for each time that it has sent it; None where it must get the value."""
+        """Return a reference to a value, or None if it must be sent in full. Each received copy is referenced once."""
         if not self._received or len(value) < KEPT_VALUE_MIN_BYTES:
             return None
-        places = self._received.get(xxh3_64_intdigest(value))
-        if not places:
+        occurrences = self._received.get(xxh3_64_intdigest(value))
+        if not occurrences:
             return None
-        number, commands, begin = places.popleft()
-        # Clients choose values, and so their hashes.
-        return _REFERENCE.pack(number, begin, len(value)) if commands.startswith(value, begin) else None
+        number, commands, offset = occurrences.popleft()
+        # Compare the bytes, because a client can craft hash collisions.
+        return _REFERENCE.pack(number, offset, len(value)) if commands.startswith(value, offset) else None
 
-    def _forget(self) -> None:
-        self._forgetting = False
+    def _expire_received(self) -> None:
+        self._expiry_scheduled = False
         self._received.clear()
 
 
-def _long_strings(commands: bytes) -> Iterator[tuple[int, int]]:
-    """Yield where long arguments begin, and their lengths."""
-    at = 0
-    for _ in range(len(commands) // KEPT_VALUE_MIN_BYTES * _HEADS_COUNT):
-        head = _HEAD.match(commands, at)
+def _large_arguments(commands: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the offset and length of each large argument."""
+    pos = 0
+    for _ in range(len(commands) // KEPT_VALUE_MIN_BYTES * _HEADERS_PER_VALUE):
+        head = _RESP_HEADER.match(commands, pos)
         if head is None:
             return
-        at = head.end()
+        pos = head.end()
         if head[1] == b"$":
             size = int(head[2])
             if size >= KEPT_VALUE_MIN_BYTES:
-                yield at, size
-            at += size + 2
+                yield pos, size
+            pos += size + 2

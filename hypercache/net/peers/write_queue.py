@@ -1,14 +1,14 @@
-"""What a link writes: the frames of a read, or of a turn of the reactor, in one write; held back while the peer does not read.
+"""Per-link write queue with batching, priorities and back pressure.
 
-Answers for which nobody waits leave with whatever is written next, or after `ANSWERS_DELAY_SECONDS`: a write and a wake-up of the
-peer cost more than they do.
+The frames produced by one read or one reactor iteration are sent in one write. Acks that are not time-critical go out with the next
+write, or after `ANSWERS_DELAY_SECONDS`, because a separate write and peer wake-up would cost more than the acks.
 
-There are three lanes. Urgent frames (Raft, heartbeats, the link's own) go before all others; then the frames of this turn, in their
-order; then a share of each stream. What the transport has no room for stays here, so that an urgent frame still overtakes it:
-before it goes only what the transport had taken, a batch and a share of the streams at most.
+There are three priorities: urgent frames (Raft, heartbeats, link control), then ordinary frames in order, then a quota from each
+stream. Frames stay in this queue while the transport's buffer is full, so an urgent frame waits only for data that the transport
+already has: at most one batch and one stream quota.
 
-Where frames are not written as fast as they come, reading stops at `PEER_OUTPUT_PAUSE_BYTES`, and at `PEER_OUTPUT_MAX_BYTES` the
-peer is cut. Streams are bounded by themselves.
+If the queue grows, reading pauses at `PEER_OUTPUT_PAUSE_BYTES` and the link is aborted at `PEER_OUTPUT_MAX_BYTES`. Streams have
+their own limits.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _pack = HEADER.pack
-_MADE = MAGIC + bytes((EXTENDED_VERSION,))
+_EXTENDED_PREFIX = MAGIC + bytes((EXTENDED_VERSION,))
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
-    """When frames that wait for others are written.
+    """Thresholds at which a batch of frames is written.
 
     Attributes:
-        frames: at so many.
-        bytes: at so many bytes of payload.
-        delay: after so many seconds; 0: at the end of the reactor's turn. Urgent frames never wait longer than that.
+        frames: the maximum number of frames.
+        bytes: the maximum payload bytes.
+        delay: the maximum wait in seconds. 0 means the end of the reactor iteration, which always applies to urgent frames.
     """
 
     frames: int = BATCH_MAX_COUNT
@@ -59,71 +59,71 @@ class BatchLimits(msgspec.Struct, frozen=True):
 
 
 def encode_frames(frames: list[Any]) -> bytes:
-    """Return the bytes of frames: of those that are bytes already, and of (type, payload) as version 0x02."""
-    pieces: list[bytes] = []
-    add = pieces.append
-    for each in frames:
-        if each.__class__ is bytes:
-            add(each)
+    """Concatenate frames. Bytes are copied unchanged, and (type, payload) tuples are encoded as version 0x02."""
+    chunks: list[bytes] = []
+    add = chunks.append
+    for frame in frames:
+        if frame.__class__ is bytes:
+            add(frame)
         else:
-            message_type, payload = each
+            message_type, payload = frame
             add(_pack(MAGIC_NUMBER, EXTENDED_VERSION, message_type, len(payload), crc32(payload)))
             add(payload)
-    return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+    return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
 def frames_in(data: bytes) -> list[tuple[int, bytes]]:
-    """Return type and payload of each frame."""
+    """Split encoded frames into (type, payload) tuples."""
     found: list[tuple[int, bytes]] = []
-    at = 0
-    while at < len(data):
-        _, _, message_type, length, _ = HEADER.unpack_from(data, at)
-        at += HEADER_BYTES + length
-        found.append((message_type, data[at - length : at]))
+    pos = 0
+    while pos < len(data):
+        _, _, message_type, length, _ = HEADER.unpack_from(data, pos)
+        pos += HEADER_BYTES + length
+        found.append((message_type, data[pos - length : pos]))
     return found
 
 
 @implementer(IPushProducer)
 class Outgoing:
-    """The frames on their way to one peer: whole frames as bytes, or (type, payload) of version 0x02.
+    """The write queue of one link. Entries are encoded frames (bytes) or version 0x02 (type, payload) tuples.
 
     Args:
-        address: the peer's, for the log.
-        on_room: called when there is room again, when there is none, and when more has to wait for it.
-        on_cut: called when a peer that does not read is cut.
-        limits: when a batch is written.
+        address: the peer's address, for the log.
+        on_room: called when the transport fills up or drains, and when more frames are queued while it is full.
+        on_cut: called when the link is aborted because the peer is not reading.
+        limits: the batch thresholds.
 
     Attributes:
-        frames: those of the read or turn that is under way, always the same list; whoever appends to it directly calls `settle`
-            afterwards.
-        batching: a read is under way, at whose end `end_read` is called.
-        patient: how many of `frames` are answers that may wait for others.
-        writable: the transport takes more.
-        moved: when the transport had last sent all of what was too much for it, by the reactor's clock: the peer reads.
-        waiting_bytes: how much waits until it does, streams left out.
-        encode: makes bytes of frames.
-        streams: whose frames go last; None while there are none.
+        frames: the frames of the current read or reactor iteration. The list is never replaced. Code that appends to it directly
+            must call `settle` afterwards.
+        batching: a read is in progress, and `end_read` will be called when it ends.
+        patient: how many of `frames` are acks that may be delayed.
+        writable: the transport accepts more data.
+        moved: reactor time at which the transport last drained a full buffer, which shows that the peer is reading.
+        waiting_bytes: the bytes waiting for the transport, excluding streams.
+        encode: converts a list of frames to bytes.
+        streams: the multiplexer, whose frames have the lowest priority; None until the link has one.
     """
 
     __slots__ = (
+        "_ack_timer",
         "_address",
+        "_backlog",
+        "_batch_bytes",
         "_clock",
         "_closing",
-        "_ends_turns",
+        "_has_iteration_end",
         "_limits",
         "_linger",
-        "_on_cut",
+        "_on_overflow",
         "_on_room",
         "_open",
-        "_patience",
+        "_reported_full",
         "_scheduled",
         "_seal",
-        "_told_full",
         "_transport",
-        "_turn_bytes",
         "_urgent",
         "_urgent_bytes",
-        "_waiting",
         "_writing",
         "batching",
         "encode",
@@ -153,60 +153,60 @@ class Outgoing:
         self.waiting_bytes = 0
         self.encode: Callable[[list[Any]], bytes] = encode_frames
         self.streams: Streams | None = None
-        # Those that are not written at once: older than `frames`.
-        self._waiting: deque[Any] = deque()
+        # Frames that could not be written immediately. They are older than `frames`.
+        self._backlog: deque[Any] = deque()
         self._urgent: list[Any] = []
         self._urgent_bytes = 0
-        # What was put into `frames` since they were written.
-        self._turn_bytes = 0
+        # Bytes added to `frames` since the last write.
+        self._batch_bytes = 0
         self._transport = transport
         self._seal: Callable[[bytes], bytes] | None = None
         self._clock = clock
         self._address = address
         self._on_room = on_room
-        self._on_cut = on_cut
+        self._on_overflow = on_cut
         self._limits = limits
-        # Whether what is put off is written in the same turn.
-        self._ends_turns: bool = getattr(clock, "ends_turns", False)
+        # Whether the reactor runs ``callLater(0)`` calls at the end of the same iteration.
+        self._has_iteration_end: bool = getattr(clock, "ends_turns", False)
         self._scheduled: Any = None
-        # Writes answers for which nobody else was written.
-        self._patience: Any = None
+        # Timer that flushes delayed acks if no other write happens first.
+        self._ack_timer: Any = None
         self._open = True
         self._writing = False
         self._closing = False
-        self._told_full = False
+        self._reported_full = False
         self._linger: Any = None
         transport.registerProducer(self, True)
 
     @property
     def crowded(self) -> bool:
-        """Whether so much waits that nothing should be read that makes more."""
+        """Whether the backlog is so large that the link should stop reading."""
         return self.waiting_bytes > PEER_OUTPUT_PAUSE_BYTES
 
     def put(self, frame: Any) -> None:
-        """Add a frame, or several as bytes; on a connection that is closed they are dropped."""
+        """Queue a frame, or several as bytes. Frames for a closed connection are dropped."""
         if not self._open:
             return
         frames = self.frames
         frames.append(frame)
         if self.batching:
             return
-        self._turn_bytes += len(frame) if frame.__class__ is bytes else len(frame[1])
-        if self._turn_bytes >= self._limits.bytes or len(frames) >= self._limits.frames:
+        self._batch_bytes += len(frame) if frame.__class__ is bytes else len(frame[1])
+        if self._batch_bytes >= self._limits.bytes or len(frames) >= self._limits.frames:
             self.settle()
         elif self._scheduled is None:
-            self._scheduled = self._clock.callLater(self._limits.delay, self._end_turn)
+            self._scheduled = self._clock.callLater(self._limits.delay, self._on_flush_timer)
 
     def put_made(self, frames: bytes, *, at_once: bool) -> None:
-        """Add frames of version 0x02 that are made already, by compiled code most of all.
+        """Queue encoded version 0x02 frames, usually from the compiled core.
 
         Args:
-            frames: the frames.
-            at_once: write them now, with all that waits; else at the end of this turn of the reactor, which makes others, too.
+            frames: the encoded frames.
+            at_once: flush the queue now, instead of at the end of this reactor iteration.
         """
         if not self._open:
             return
-        if at_once and self.writable and not (self.frames or self._urgent or self._waiting or self._writing):
+        if at_once and self.writable and not (self.frames or self._urgent or self._backlog or self._writing):
             self._send(frames)
             return
         self.frames.append(frames)
@@ -216,7 +216,7 @@ class Outgoing:
             self.stir()
 
     def put_urgent(self, frame: Any) -> None:
-        """Add a frame that goes before all others, at the end of this turn of the reactor."""
+        """Queue a frame ahead of all others. It is written at the end of this reactor iteration."""
         if not self._open:
             return
         size = len(frame) if frame.__class__ is bytes else len(frame[1])
@@ -226,40 +226,40 @@ class Outgoing:
         self.stir()
 
     def stir(self) -> None:
-        """See that what there is, the streams' share included, is written when this turn of the reactor ends."""
+        """Schedule a flush, including the streams' quota, for the end of this reactor iteration."""
         if self.batching or not self._open:
             return
         if self._scheduled is None:
-            self._scheduled = self._clock.callLater(0, self._end_turn)
+            self._scheduled = self._clock.callLater(0, self._on_flush_timer)
         elif self._limits.delay:
             self._scheduled.reset(0)
 
     def end_read(self) -> None:
-        """Write what a read has made: together with all that the reactor's turn makes yet, where it has an end."""
+        """Flush the output of a read: at the end of the iteration if the reactor supports that, otherwise now."""
         frames, streams = self.frames, self.streams
-        if not self._ends_turns:
+        if not self._has_iteration_end:
             self.settle()
-        elif len(frames) > self.patient or self._urgent or self._waiting or (streams is not None and streams.ready):
+        elif len(frames) > self.patient or self._urgent or self._backlog or (streams is not None and streams.ready):
             self.stir()
-        elif frames and self._patience is None and self._open:
-            self._patience = self._clock.callLater(ANSWERS_DELAY_SECONDS, self._end_patience)
+        elif frames and self._ack_timer is None and self._open:
+            self._ack_timer = self._clock.callLater(ANSWERS_DELAY_SECONDS, self._on_ack_timer)
 
     def settle(self) -> None:
-        """Write what there is, or keep it where the peer does not read; a peer that makes too much of that is cut."""
+        """Write the queued frames, or keep them if the transport is full. Abort the link if the backlog exceeds its limit."""
         if not self._open:
             self._clear()
         elif self.writable:
             self._flush()
         elif self.frames or self._urgent:
-            self._hold()
+            self._backlog_frames()
 
     def write_now(self, data: bytes) -> None:
-        """Write what a layer had held back."""
+        """Write data that a layer had delayed, bypassing the queue."""
         if self._open:
             self._send(data)
 
     def seal_by(self, seal: Callable[[bytes], bytes]) -> None:
-        """Write what there is, which is of the handshake; each write from now on is what ``seal`` makes of it."""
+        """Flush the handshake frames, then pass every later write through ``seal``."""
         self.settle()
         self._seal = seal
 
@@ -267,11 +267,11 @@ class Outgoing:
         self._transport.write(data if self._seal is None else self._seal(data))
 
     def close(self) -> None:
-        """Close the connection when everything is sent, but for a peer that does not read without waiting for ever."""
+        """Flush and close the connection. Abort it after `LINK_LINGER_SECONDS` if the peer does not read."""
         if not self._open:
             return
         if self._writing:
-            # Behind what is being written now.
+            # Close after the current write.
             self._closing = True
             return
         self._flush(everything=True)
@@ -279,61 +279,61 @@ class Outgoing:
             return
         self._open = False
         self._linger = self._clock.callLater(LINK_LINGER_SECONDS, self._transport.abortConnection)
-        # First, or it is never closed: a transport with a producer waits for that producer's last word.
+        # Unregister first: a transport does not close while it has a producer.
         self._transport.unregisterProducer()
         self._transport.loseConnection()
 
     def abort(self) -> None:
-        """Close the connection at once."""
+        """Drop the queue and close the connection immediately."""
         self._open = False
         self._clear()
         self._transport.abortConnection()
 
     def lost(self) -> None:
-        """Forget everything: the connection is gone."""
+        """Drop the queue and cancel the timers, because the connection is lost."""
         self._open = False
         self._clear()
-        for each in (self._linger, self._scheduled, self._patience):
-            if each is not None and each.active():
-                each.cancel()
+        for timer in (self._linger, self._scheduled, self._ack_timer):
+            if timer is not None and timer.active():
+                timer.cancel()
 
     def _clear(self) -> None:
         self.frames.clear()
         self._urgent.clear()
-        self._waiting.clear()
-        self.waiting_bytes = self._urgent_bytes = self._turn_bytes = self.patient = 0
+        self._backlog.clear()
+        self.waiting_bytes = self._urgent_bytes = self._batch_bytes = self.patient = 0
 
-    def _end_turn(self) -> None:
+    def _on_flush_timer(self) -> None:
         self._scheduled = None
         self.settle()
 
-    def _end_patience(self) -> None:
-        self._patience = None
+    def _on_ack_timer(self) -> None:
+        self._ack_timer = None
         if self.frames:
             self.settle()
 
-    def _hold(self) -> None:
-        """Keep what cannot be written, and see to the bounds."""
+    def _backlog_frames(self) -> None:
+        """Move the frames to the backlog and enforce its limits."""
         self._put_off()
-        self._told_full = True
+        self._reported_full = True
         self._on_room()
         if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES and self._open:
             _log.warn("cutting {address}: it does not read, {count} bytes wait", address=self._address, count=self.waiting_bytes)
-            self._on_cut()
+            self._on_overflow()
             self.abort()
 
     def _put_off(self) -> None:
-        # An urgent frame goes before those that compiled code has made.
-        frames = [each for frame in self.frames for each in (frames_in(frame) if _is_made(frame) else (frame,))]
+        # Split pre-encoded frames into tuples, so that urgent frames can overtake them.
+        frames = [each for frame in self.frames for each in (frames_in(frame) if _is_encoded(frame) else (frame,))]
         self.waiting_bytes += _size(frames)
-        self._waiting += frames
+        self._backlog += frames
         self.frames.clear()
-        self._turn_bytes = self.patient = 0
+        self._batch_bytes = self.patient = 0
 
     def _flush(self, *, everything: bool = False) -> None:
-        """Write in batches until there is nothing left or no room.
+        """Write batches until the queue is empty or the transport is full.
 
-        What is put in meanwhile, by whoever hears of room or makes bytes of frames, is written by the same loop.
+        The same loop also writes frames that callbacks or `encode` queue in the meantime.
         """
         if self._writing:
             return
@@ -341,9 +341,9 @@ class Outgoing:
         streams = self.streams
         try:
             while self._open and (self.writable or everything):
-                batch = self._take() if self.frames or self._waiting else []
+                batch = self._take() if self.frames or self._backlog else []
                 if self._urgent:
-                    # What is bytes on a link that has urgent frames is of the handshake, which comes before all else.
+                    # On a link with urgent frames, leading bytes entries are handshake frames and must stay first.
                     first = 0
                     while first < len(batch) and batch[first].__class__ is bytes:
                         first += 1
@@ -357,7 +357,7 @@ class Outgoing:
                     break
                 self._write(batch)
                 if streams is not None and streams.ready and not everything:
-                    # The next share is for the next turn: others come in between.
+                    # Send the next quota in the next iteration, so that other traffic can interleave.
                     self.stir()
                     break
         finally:
@@ -365,18 +365,18 @@ class Outgoing:
         if self._closing:
             self._closing = False
             self.close()
-        elif self._open and (self._told_full or not self.writable):
-            self._told_full = not self.writable
+        elif self._open and (self._reported_full or not self.writable):
+            self._reported_full = not self.writable
             self._on_room()
 
     def _take(self) -> list[Any]:
-        """Return the frames of one write: all, unless they are many or large."""
-        frames, waiting, limits = self.frames, self._waiting, self._limits
+        """Remove and return the frames for one write, up to the batch limits."""
+        frames, waiting, limits = self.frames, self._backlog, self._limits
         count = len(frames)
         if not waiting and (count == 1 or (count <= limits.frames and _size(frames) <= limits.bytes)):
             batch = frames[:]
             frames.clear()
-            self._turn_bytes = self.patient = 0
+            self._batch_bytes = self.patient = 0
             return batch
         if frames:
             self._put_off()
@@ -392,38 +392,38 @@ class Outgoing:
     def _write(self, batch: list[Any]) -> None:
         try:
             data = self.encode(batch)
-        except Exception:  # noqa: BLE001 - a layer has a fault; without these frames the link cannot go on
+        except Exception:  # noqa: BLE001 - a layer failed, and the link cannot continue without these frames
             _log.failure("cutting {address}: its frames cannot be encoded", address=self._address)
             self.abort()
             return
         if data and self._open:
             self._send(data)
 
-    # IPushProducer, towards the transport
+    # IPushProducer, called by the transport
 
     def pauseProducing(self) -> None:
-        """Hold back: the transport's buffer is full."""
+        """Stop writing, because the transport's buffer is full."""
         self.writable = False
-        if not self._writing and not self._told_full:
-            self._told_full = True
+        if not self._writing and not self._reported_full:
+            self._reported_full = True
             self._on_room()
 
     def resumeProducing(self) -> None:
-        """Go on: the transport's buffer is empty."""
+        """Resume writing, because the transport's buffer is empty."""
         self.writable = True
         self.moved = self._clock.seconds()
         if not self.batching:
             self._flush()
 
     def stopProducing(self) -> None:
-        """Nothing more can be sent."""
+        """Do nothing; `lost` cleans up when the connection closes."""
 
 
-def _is_made(frame: Any) -> bool:
-    """Say whether these are frames that compiled code has made; those of the handshake are of version 0x01."""
-    return frame.__class__ is bytes and frame.startswith(_MADE)
+def _is_encoded(frame: Any) -> bool:
+    """Return whether an entry is pre-encoded version 0x02 frames. Handshake frames are version 0x01."""
+    return frame.__class__ is bytes and frame.startswith(_EXTENDED_PREFIX)
 
 
 def _size(frames: list[Any]) -> int:
-    """Return how long frames are together, headers left out of those that have none yet."""
+    """Return the total size of frames, not counting the headers that tuples still lack."""
     return sum([len(frame) if frame.__class__ is bytes else len(frame[1]) for frame in frames])
