@@ -1,8 +1,8 @@
-"""The core: compiled where it could be built, else Python alone.
+"""Loads the compiled core, or falls back to pure Python.
 
 Attributes:
-    COMPILED: whether `hypercache.core._compiled` can be imported, and is wanted.
-    REASON: why it is Python alone; empty where it is not.
+    COMPILED: whether `hypercache.core._compiled` is importable and enabled.
+    REASON: why the core is not in use; empty if it is.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ __all__ = ["COMPILED", "REASON"]
 _NO = {"", "0", "no", "false", "off"}
 
 
-def _why_python() -> str:
+def _fallback_reason() -> str:
     if os.environ.get("HYPERCACHE_PURE", "").strip().lower() not in _NO:
         return "HYPERCACHE_PURE is set"
     name = f"{__name__}._compiled"
@@ -31,5 +31,5 @@ def _why_python() -> str:
     return ""
 
 
-REASON: str = _why_python()
+REASON: str = _fallback_reason()
 COMPILED: bool = not REASON

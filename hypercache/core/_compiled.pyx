@@ -1,8 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False, infer_types=False
-"""The compiled core: the table of records, its files, the commands that most requests are, and the sockets of clients.
+"""The compiled core: the record table, the log format, the most common commands, and the client and peer fast paths.
 
-`hypercache.store.table`, `hypercache.persistence` and `hypercache.resp` have the same in Python, which is the specification: one suite
-of tests holds for both.
+`hypercache.store.table`, `hypercache.persistence` and `hypercache.resp` are the reference implementation in Python. The same tests
+run against both.
 """
 
 cimport cython
@@ -37,7 +37,7 @@ from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
 from hypercache.values import Encoded, compacted, decoded, dwindles, measured, type_coded, type_of
 
-# By code.
+# Indexed by type code.
 cdef tuple _CLASSES = (None, List, Set, SortedSet, Hash, Stream)
 
 include "table/hash.pxi"

@@ -1,8 +1,8 @@
-"""CRC-32 (IEEE), of long data by isal where it is installed.
+"""CRC-32 (IEEE), using isal for large inputs if it is installed.
 
-isal's takes 1 µs for 64 KiB, zlib's 18. Of short data they take the same, but isal's leaves the upper halves of the vector
-registers in use, and that slows down whatever the process does next until something clears them: an HMAC of 100 bytes from 0.9 to
-1.3 µs, a message's way through a plain link by a twentieth. SHA-512 clears them, for 0.4 µs.
+For 64 KiB, isal takes 1 µs and zlib 18 µs. For small inputs they are equally fast, but isal leaves the upper halves of the vector
+registers dirty. That slows later code until they are cleared: an HMAC of 100 bytes goes from 0.9 to 1.3 µs, and a message on a
+plaintext link takes 5% longer. A SHA-512 call clears them in 0.4 µs.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ except ImportError:
     from zlib import crc32 as crc32_of_long
 
 _LONG_BYTES: Final = 4096
-"""From here up isal's is the faster one, what clears up behind it included."""
+"""From this size on isal is faster, including the cost of clearing the registers."""
 
-_clear_up: Final = sha512().digest
+_clear_vector_registers: Final = sha512().digest
 
 
 def crc32(data: bytes) -> int:
@@ -27,5 +27,5 @@ def crc32(data: bytes) -> int:
     if len(data) < _LONG_BYTES:
         return crc32_of_short(data)
     checksum: int = crc32_of_long(data)
-    _clear_up()
+    _clear_vector_registers()
     return checksum

@@ -1,11 +1,19 @@
-# What lists consist of that are not small: pieces of memory that hold some elements each, one behind the other, to be read from
-# both ends.
+# Chunk list: the encoding of large lists. An unrolled list, similar to Redis' quicklist, with an array of chunk pointers.
 #
-# Before and behind each element stands its length: a byte, or `LONG_ELEMENT` beside four of them. The first piece has its room
-# before its elements and the last one behind them, so that nothing moves when an end grows or shrinks.
+# - Push and pop at either end move no elements: a chunk pushed on the left fills from its end, one on the right from its start.
+# - Each element has its length on both sides, so a chunk can be read in both directions.
+# - Access by index skips whole chunks, starting at the nearer end.
+#
+#   ChunkList.ptr  [ free | chunk | chunk | chunk | free ]      `used` pointers, starting at `first`
+#                             |
+#   Chunk          [ header | free | element | element | ... | free ]
+#                           0      ^ begin                   ^ end  ^ capacity
+#
+#   element        | length 1 | data | length 1 |                    under 255 bytes
+#                  | 255 | length 4 | data | length 4 | 255 |        otherwise
 
 cdef struct Chunk:
-    # The elements lie from one place of the room, which follows, to another.
+    # The data area follows this header. Its bytes from `begin` to `end` hold the elements.
     uint32_t begin
     uint32_t end
     uint32_t room
@@ -13,20 +21,20 @@ cdef struct Chunk:
 
 cdef struct Chunks:
     Chunk** at
-    uint32_t first  # in use are so many places from here on
+    uint32_t first  # index of the first pointer in use
     uint32_t used
     uint32_t room
-    int64_t total   # elements
+    int64_t total   # number of elements
     Py_ssize_t taken
 
 cdef struct Element:
-    # Where one begins: which chunk it is in, and at which byte of its room.
+    # Position of an element: its chunk and its offset in that chunk's data area.
     uint32_t chunk
     uint32_t at
 
 cdef enum:
     LONG_ELEMENT = 255
-    CHUNK_ROOM_BYTES = 4072  # with the head, and the allocator's, a page
+    CHUNK_ROOM_BYTES = 4072  # 4 KiB with the header and the allocator's overhead
     CHUNK_MAX_BYTES = 1 << 16
 
 
@@ -39,7 +47,7 @@ cdef inline Chunk* chunk_at(Chunks* chunks, uint32_t which) noexcept nogil:
 
 
 cdef inline size_t element_bytes(size_t size) noexcept nogil:
-    """Return what an element takes."""
+    """Return the encoded size of an element."""
     return size + (2 if size < LONG_ELEMENT else 10)
 
 
@@ -56,7 +64,7 @@ cdef inline void write_element(char* at, Argument* text) noexcept nogil:
 
 
 cdef inline void see_element(char* at, Argument* text) noexcept nogil:
-    """Read the element that begins at a place."""
+    """Read the element that starts at a pointer."""
     cdef uint32_t size = <uint8_t>at[0]
     if size == LONG_ELEMENT:
         memcpy(&size, at + 1, 4)
@@ -65,7 +73,7 @@ cdef inline void see_element(char* at, Argument* text) noexcept nogil:
 
 
 cdef inline size_t bytes_before(char* end) noexcept nogil:
-    """Return what the element takes that ends at a place."""
+    """Return the encoded size of the element that ends at a pointer."""
     cdef uint32_t size = <uint8_t>(end - 1)[0]
     if size == LONG_ELEMENT:
         memcpy(&size, end - 5, 4)
@@ -78,7 +86,7 @@ cdef void end_chunks(Chunks* chunks) noexcept nogil:
 
 
 cdef bint shed_chunks(Chunks* chunks, uint32_t most) noexcept nogil:
-    """Free up to so many of a list's pieces, which is of no use then; return whether there are more."""
+    """Free up to `maximum` chunks, leaving the list unusable. Return whether any remain."""
     while chunks.used and most:
         chunks.used -= 1
         most -= 1
@@ -90,7 +98,7 @@ cdef bint shed_chunks(Chunks* chunks, uint32_t most) noexcept nogil:
 
 
 cdef bint copy_chunks(Chunks* chunks, Chunks* copy) noexcept nogil:
-    """Make a copy of a list, in the place of an empty one; False where there is too little memory."""
+    """Copy a list into an empty one. Return False if out of memory."""
     cdef uint32_t at
     cdef Chunk* chunk
     cdef Chunk* other
@@ -106,7 +114,7 @@ cdef bint copy_chunks(Chunks* chunks, Chunks* copy) noexcept nogil:
 
 
 cdef Chunk* insert_chunk(Chunks* chunks, uint32_t which, size_t room) noexcept nogil:
-    """Put a piece without elements in a place; NULL where there is too little memory."""
+    """Insert an empty chunk. Return NULL if out of memory."""
     cdef uint32_t places, first
     cdef Chunk** at
     cdef Chunk* chunk
@@ -151,12 +159,12 @@ cdef void remove_chunk(Chunks* chunks, uint32_t which) noexcept nogil:
 
 
 cdef inline size_t room_for_elements(Chunks* chunks, size_t size) noexcept nogil:
-    """Return how much room a new piece has whose first element takes so much: of several long ones little is left over."""
+    """Return the capacity of a new chunk for an element of `size` bytes. Large elements share a chunk to limit waste."""
     return max(size, min(4 * size, <size_t>CHUNK_MAX_BYTES) if chunks.used > 4 else 0, <size_t>CHUNK_ROOM_BYTES)
 
 
 cdef bint push_element(Chunks* chunks, Argument* text, bint left) noexcept nogil:
-    """Add an element at an end; False where there is too little memory."""
+    """Add an element at one end. Return False if out of memory."""
     cdef size_t size = element_bytes(text.size)
     cdef Chunk* chunk = NULL
     if chunks.used:
@@ -179,14 +187,14 @@ cdef bint push_element(Chunks* chunks, Argument* text, bint left) noexcept nogil
 
 
 cdef void see_end(Chunks* chunks, bint left, Argument* text) noexcept nogil:
-    """Read the element at an end, which is there."""
+    """Read the element at one end of a non-empty list."""
     cdef Chunk* chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
     cdef char* end = room_of(chunk) + chunk.end
     see_element(room_of(chunk) + chunk.begin if left else end - bytes_before(end), text)
 
 
 cdef void drop_elements(Chunks* chunks, int64_t count, bint left) noexcept nogil:
-    """Remove so many elements from an end; so many are there."""
+    """Remove `count` elements from one end. The list must have that many."""
     cdef Chunk* chunk
     cdef Argument text
     chunks.total -= count
@@ -207,7 +215,7 @@ cdef void drop_elements(Chunks* chunks, int64_t count, bint left) noexcept nogil
 
 
 cdef Element element_at(Chunks* chunks, int64_t place) noexcept nogil:
-    """Find an element that is there, from the nearer end."""
+    """Find the element with a valid index, starting at the nearer end."""
     cdef Element element
     cdef Argument text
     cdef Chunk* chunk
@@ -240,7 +248,7 @@ cdef Element element_at(Chunks* chunks, int64_t place) noexcept nogil:
 
 
 cdef inline bint next_element(Chunks* chunks, Element* element, Argument* text) noexcept nogil:
-    """Read an element, and go on to the next; False behind the last one."""
+    """Read an element and advance. Return False at the end of the list."""
     cdef Chunk* chunk
     if element.chunk == chunks.used:
         return False
@@ -255,7 +263,7 @@ cdef inline bint next_element(Chunks* chunks, Element* element, Argument* text) 
 
 
 cdef Chunk* move_chunk(Chunks* chunks, uint32_t which, size_t room) noexcept nogil:
-    """Give a piece other room, in which its elements come first; NULL where there is too little memory, and nothing has changed."""
+    """Reallocate a chunk with its elements at the start. If out of memory, return NULL and change nothing."""
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef Chunk* other = <Chunk*>hc_alloc(sizeof(Chunk) + room) if room <= <size_t>0xFFFFFFFF else NULL
     if other == NULL:
@@ -269,18 +277,18 @@ cdef Chunk* move_chunk(Chunks* chunks, uint32_t which, size_t room) noexcept nog
 
 
 cdef void trim_chunk(Chunks* chunks, uint32_t which) noexcept nogil:
-    """Give back most of a piece's room where little of it is in use; if there is too little memory it stays as it is."""
+    """Shrink a chunk that is under 25% full. If out of memory, leave it unchanged."""
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef size_t room = chunk.end - chunk.begin
     if not which or which + 1 == chunks.used:
-        # What is pushed next has a place there.
+        # Keep space for pushes in the end chunks.
         room = max(room, <size_t>CHUNK_ROOM_BYTES)
     if chunk.room > 4 * room:
         move_chunk(chunks, which, room)
 
 
 cdef bint splice_element(Chunks* chunks, Element element, size_t gone, Argument* text) noexcept nogil:
-    """Put an element, NULL for none, in the place of some bytes; False where there is too little memory. The counts are the caller's."""
+    """Replace some bytes with an element (NULL: none). Return False if out of memory. The caller updates the counts."""
     cdef Chunk* chunk = chunk_at(chunks, element.chunk)
     cdef size_t size = 0 if text == NULL else element_bytes(text.size)
     cdef char* at
@@ -298,7 +306,7 @@ cdef bint splice_element(Chunks* chunks, Element element, size_t gone, Argument*
 
 
 cdef void divide_chunk(Chunks* chunks, uint32_t which) noexcept nogil:
-    """Where a piece became long by what was inserted, make two of it; if there is too little memory it stays one."""
+    """Split a chunk that insertions have made too large. If out of memory, leave it unchanged."""
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef Chunk* other
     cdef uint32_t at = chunk.begin, count = 0, size

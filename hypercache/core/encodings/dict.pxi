@@ -1,12 +1,24 @@
-# What hashes, sets and sorted sets consist of that are not small: different texts in an order of their own, each in one piece of
-# memory with what belongs to it.
+# Dict: the hash table of large hashes, sets and sorted sets.
 #
-# The index has the entries that the table's leaves have (`nodes.pxi`): a row's address with 16 bits of its text's hash. So a text
-# is found by two looks, and the index grows, and closes its gaps, without any at the rows. From `PARTED_COUNT` rows on it consists
-# of 256 tables: none that is long grows as a whole.
+# - Each entry is one allocation: the member, then its value or score.
+# - A dense array of entry pointers gives the iteration order, random sampling and SCAN cursors. Removal moves the last pointer into
+#   the gap.
+# - Buckets have the same format as in the key index (`table/index.pxi`): 16 hash bits and an address, with linear probing. A lookup
+#   usually reads one bucket and one entry; resizing a shard and closing gaps read no entries.
+# - At `SHARDED_COUNT` entries the index splits into 256 shards by hash bits 40-47, so a large dict never rehashes all at once.
+#
+#   Dict.shards  [ shard | ... ] --> [ bucket | 0 | bucket | ... ]
+#                                        |
+#                                        v
+#   DictEntry                        | index 4 | size 4 | member | payload |
+#                                        ^
+#                                        |
+#   Dict.ptr                   [ ... | entry | ... ]      ptr[entry.index] == entry
+#
+# The payload is the value's length and the value in a hash, the score in a sorted set, and empty in a set.
 
 cdef packed struct Row:
-    # The text follows, and what belongs to it: under a field of a hash its value, with its length before it; to a member its score.
+    # The member and the payload follow this header.
     uint32_t place
     uint32_t size
 
@@ -21,7 +33,7 @@ cdef struct Rows:
     uint32_t room
     Part* parts
     uint32_t parts_mask
-    Py_ssize_t taken  # of memory, about
+    Py_ssize_t taken  # approximate memory use in bytes
 
 cdef enum:
     ROW_HEAD_BYTES = 8
@@ -52,7 +64,7 @@ cdef inline Part* part_for(Rows* rows, uint64_t hashed) noexcept nogil:
 
 
 cdef bint begin_rows(Rows* rows) noexcept nogil:
-    """Make a place for the first; False where there is too little memory."""
+    """Initialize an empty dict. Return False if out of memory."""
     memset(rows, 0, sizeof(Rows))
     rows.parts = <Part*>calloc(1, sizeof(Part))
     return rows.parts != NULL and resize_part(rows, rows.parts, PART_LEAST_SIZE)
@@ -64,7 +76,7 @@ cdef void end_rows(Rows* rows) noexcept nogil:
 
 
 cdef bint shed_rows(Rows* rows, uint32_t most) noexcept nogil:
-    """Free up to so many rows, which are of no use then; return whether there are more."""
+    """Free up to `maximum` entries, leaving the dict unusable. Return whether any remain."""
     cdef uint32_t part
     if rows.parts != NULL:
         for part in range(rows.parts_mask + 1):
@@ -82,7 +94,7 @@ cdef bint shed_rows(Rows* rows, uint32_t most) noexcept nogil:
 
 
 cdef inline uint64_t* entry_for(Rows* rows, uint64_t hashed, Argument* text) noexcept nogil:
-    """Return the entry of a text; the free one that would become it where it is not there."""
+    """Return a member's bucket, or the empty bucket where it would be inserted."""
     cdef Part* part = part_for(rows, hashed)
     cdef uint32_t at = home_of(hashed, part.mask + 1)
     cdef uint64_t entry
@@ -99,12 +111,12 @@ cdef inline uint64_t* entry_for(Rows* rows, uint64_t hashed, Argument* text) noe
 
 
 cdef inline Row* find_row(Rows* rows, Argument* text) noexcept nogil:
-    """Return the row of a text; NULL where it is not there."""
+    """Return a member's entry, or NULL."""
     return row_in(entry_for(rows, hash_of(text.at, text.size), text)[0])
 
 
 cdef bint resize_part(Rows* rows, Part* part, uint32_t size) noexcept nogil:
-    """Give a part of the index another size, a power of two; False where there is too little memory."""
+    """Rehash a shard into `size` buckets, a power of two. Return False if out of memory."""
     cdef uint64_t* entries = <uint64_t*>calloc(size, sizeof(uint64_t))
     cdef uint32_t at
     if entries == NULL:
@@ -121,7 +133,7 @@ cdef bint resize_part(Rows* rows, Part* part, uint32_t size) noexcept nogil:
 
 
 cdef bint divide_index(Rows* rows) noexcept nogil:
-    """Have the index consist of many parts; False where there is too little memory."""
+    """Split the index into shards. Return False if out of memory."""
     cdef Part* parts = <Part*>calloc(PARTS_COUNT, sizeof(Part))
     cdef Part* whole = rows.parts
     cdef Part* part
@@ -158,7 +170,7 @@ cdef bint divide_index(Rows* rows) noexcept nogil:
 
 
 cdef Row* new_row(Rows* rows, uint64_t hashed, Argument* text, size_t behind) noexcept nogil:
-    """Add a text that is not there, with room for so much behind it; NULL where there is too little memory."""
+    """Add a member that is not yet present, with space for its payload. Return NULL if out of memory."""
     cdef uint32_t room
     cdef size_t size = ROW_HEAD_BYTES + text.size + behind
     cdef Part* part
@@ -190,7 +202,7 @@ cdef Row* new_row(Rows* rows, uint64_t hashed, Argument* text, size_t behind) no
 
 
 cdef Row* take_row(Rows* rows, Argument* text) noexcept nogil:
-    """Take out a text, and return its row, which is the caller's to free; NULL where it is not there. The last one takes its place."""
+    """Unlink a member and return its entry for the caller to free, or NULL. The last entry takes over its index."""
     cdef uint64_t hashed = hash_of(text.at, text.size)
     cdef Part* part = part_for(rows, hashed)
     cdef uint64_t* entry = entry_for(rows, hashed, text)
@@ -203,7 +215,7 @@ cdef Row* take_row(Rows* rows, Argument* text) noexcept nogil:
     rows.at[taken.place] = rows.at[rows.count]
     rows.at[taken.place].place = taken.place
     if 8 * part.used < part.mask and part.mask >= 2 * PART_LEAST_SIZE:
-        # Where that fails it only stays larger.
+        # If this fails, the shard just stays larger.
         resize_part(rows, part, (part.mask + 1) // 4)
     if 4 * rows.count < rows.room and rows.room >= 4 * ROWS_LEAST_ROOM:
         cut_room(rows)
@@ -218,7 +230,7 @@ cdef void cut_room(Rows* rows) noexcept nogil:
 
 
 cdef inline void free_row(Rows* rows, Row* row, size_t behind) noexcept nogil:
-    """Free what `take_row` returned."""
+    """Free an entry returned by `dict_unlink`."""
     rows.taken -= cost_of(ROW_HEAD_BYTES + row.size + behind)
     hc_free(row)
 
@@ -228,7 +240,7 @@ cdef inline void see_text(Row* row, Argument* text) noexcept nogil:
 
 
 cdef bint copy_rows(Rows* rows, Rows* copy, size_t (*behind)(Row*) noexcept nogil) noexcept nogil:
-    """Make a copy of rows behind whose texts lies as much as a function says; False where there is too little memory."""
+    """Copy a dict, given a function that returns an entry's payload size. Return False if out of memory."""
     cdef uint32_t at, place
     cdef uint64_t entry
     cdef size_t size
@@ -272,7 +284,7 @@ cdef inline bytes text_in(Row* row):
 
 @cython.final
 cdef class Texts:
-    """The texts of some rows in their order, as `hypercache.values.members.Members` has them."""
+    """Sequence view of a dict's members, equivalent to `hypercache.values.members.Members`."""
 
     cdef object owner
     cdef Rows* rows
@@ -291,7 +303,7 @@ cdef class Texts:
             return [self[place] for place in range(*places.indices(self.rows.count))]
         place = places + self.rows.count if places < 0 else places
         if not 0 <= place < self.rows.count:
-            raise IndexError("there is no such place")
+            raise IndexError("index out of range")
         return text_in(self.rows.at[place])
 
     def __iter__(self):
@@ -301,7 +313,7 @@ cdef class Texts:
             place += 1
 
     def scan(self, int64_t cursor, int64_t count):
-        """Return the next cursor (0: the end) and some texts, as `Members.scan` does."""
+        """Return the next cursor (0 at the end) and some members, as `Members.scan` does."""
         cdef int64_t end = min(cursor, <int64_t>self.rows.count) if cursor else self.rows.count
         cdef int64_t first = max(<int64_t>0, end - count)
         return first, self[first:end]

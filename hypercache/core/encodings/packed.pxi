@@ -1,5 +1,18 @@
-# Small values that are no strings, as a record holds them: the code of their type, then a MessagePack array of strings; in a sorted
-# set each is followed by its score, the lowest first.
+# Packed encoding: small lists, sets, sorted sets and hashes, stored inline in the record. The counterpart of Redis' listpack.
+#
+# - It is also the wire and disk encoding: a type code, then a MessagePack array.
+# - Lookups are linear scans. Writes edit a copy in a `PackedBuilder` and store that.
+# - `COMPACT_MAX_BYTES` and `COMPACT_MAX_COUNT` limit its size.
+#
+#   | type code 1 | array header | item | item | ... |
+#
+#   array header  | 0x90 + count | for under 16 items, otherwise | 0xDC | count 2 |
+#   string        | 0xC4 | length 1 | data |  or  | 0xC5 | length 2 | data |
+#   score         | 0xCB | double 8 |                                           numbers are big-endian
+#
+#   list, set     element, element, ...
+#   hash          field, value, field, value, ...
+#   sorted set    member, score, member, score, ...     lowest score first
 
 cdef enum:
     LIST_CODE = 1
@@ -8,7 +21,7 @@ cdef enum:
     HASH_CODE = 4
     STREAM_CODE = 5
     EXPIRING_CODE = 6
-    ARRAY = 0x90       # of fewer than sixteen, with how many
+    ARRAY = 0x90       # plus the count, for under 16 items
     ARRAY_16 = 0xDC
     TEXT_8 = 0xC4
     ARRAY_32 = 0xDD
@@ -27,14 +40,14 @@ assert COMPACT_MAX_BYTES <= COMPACT_ROOM_BYTES
 
 
 cdef struct Packed:
-    # What is left of a value.
+    # Read cursor: the unread part of a packed value.
     const uint8_t* at
     const uint8_t* end
     uint32_t count
 
 
 cdef inline bint open_text(const char* text, size_t size, int code, Packed* value) noexcept nogil:
-    """Begin to read a value; False where it is of another type."""
+    """Start reading a packed value. Return False if it has another type."""
     cdef const uint8_t* at = <const uint8_t*>text
     if size < 2 or at[0] != code:
         return False
@@ -51,20 +64,20 @@ cdef inline bint open_text(const char* text, size_t size, int code, Packed* valu
 
 
 cdef inline bint open_record(Record* record, int code, Packed* value) noexcept nogil:
-    """Begin to read what a record holds; False where that is of another type, or not small."""
+    """Start reading a record's value. Return False if it has another type or is not packed."""
     if record.value_size < PACKED or record.value_size == OBJECT:
         return False
     return open_text(value_at(record), value_size(record), code, value)
 
 
 cdef bint open_expiring(Record* record, int64_t now, Packed* value) noexcept nogil:
-    """Begin to read a small hash some of whose fields expire; False where it is none, or one of them has."""
+    """Start reading a packed hash with field TTLs. Return False for any other value, or if a field has expired."""
     cdef Packed left
     cdef Argument text
     cdef uint32_t count
     cdef const uint8_t* at = <const uint8_t*>value_at(record)
     cdef size_t size
-    # Both parts, texts and deadlines, are arrays (`hypercache.values.expiring_hashes`).
+    # The value is two arrays: fields with their values, then deadlines (`hypercache.values.expiring_hashes`).
     if record.value_size < PACKED or record.value_size == OBJECT or at[0] != EXPIRING_CODE:
         return False
     if not open_text(<const char*>at + 1, value_size(record) - 1, ARRAY | 2, value):
@@ -112,7 +125,7 @@ cdef inline bint is_same(Argument* a, Argument* b) noexcept nogil:
 
 
 cdef bint is_packed(const char* text, size_t size) noexcept nogil:
-    """Say whether a text from elsewhere is such a value, and whole: what reads it later looks at no bound."""
+    """Validate untrusted bytes as a complete packed value. Later readers do not check bounds."""
     cdef Packed value
     cdef Argument each
     cdef uint32_t place, count
@@ -124,7 +137,7 @@ cdef bint is_packed(const char* text, size_t size) noexcept nogil:
     count = value.count
     for place in range(count):
         if value.end - value.at < 3:
-            # An empty text has two, and is rare.
+            # An empty string takes only 2 bytes, but is rare enough to leave to Python.
             return False
         if code == ZSET_CODE and place & 1:
             if value.at[0] != FLOAT_64 or value.end - value.at < SCORE_BYTES:
@@ -139,10 +152,10 @@ cdef bint is_packed(const char* text, size_t size) noexcept nogil:
     return value.at == value.end
 
 
-# What is not small is told in the same form, with longer heads.
+# Large collections are serialized in the same format, with longer headers.
 
 cdef int begin_telling(Output* out, uint64_t count) except -1:
-    """Begin an array."""
+    """Initialize a buffer with an array header."""
     cdef uint8_t* at
     out.at, out.size, out.room = NULL, 0, 0
     at = <uint8_t*>room_in(out, 5)
@@ -157,7 +170,7 @@ cdef int begin_telling(Output* out, uint64_t count) except -1:
 
 
 cdef inline void put_size(uint8_t* at, uint32_t size, size_t end) noexcept nogil:
-    """Write a number, the highest byte first, behind the first byte and up to an end."""
+    """Write a big-endian number into the bytes from offset 1 up to `end`."""
     while end > 1:
         end -= 1
         at[end] = <uint8_t>size
@@ -191,10 +204,10 @@ cdef bytes end_telling(Output* out):
         free(out.at)
 
 
-# Changes are made in a copy.
+# A mutable copy of a packed value.
 
 cdef struct Making:
-    char* at        # the first element; before it there is room for the head
+    char* at        # the first element, preceded by space for the header
     size_t size
     uint32_t count
 
@@ -213,12 +226,12 @@ cdef inline void begin_with(Making* made, char* room, Packed* value) noexcept no
 
 
 cdef inline size_t text_bytes(size_t size) noexcept nogil:
-    """Return what a string takes."""
+    """Return the encoded size of a string."""
     return size + (2 if size < 256 else 3)
 
 
 cdef inline bint splice(Making* made, size_t place, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
-    """Put a string, and a score behind it, in the place of some bytes; NULL for nothing. False where it became too long."""
+    """Replace some bytes with a string and a score, either of which may be NULL. Return False if the result is too large."""
     cdef size_t size = 0 if text == NULL else text_bytes(text.size)
     cdef size_t whole = size + (SCORE_BYTES if score != NULL else 0)
     cdef uint8_t* at = <uint8_t*>made.at + place
@@ -251,7 +264,7 @@ cdef inline void view(Making* made, Packed* value) noexcept nogil:
 
 
 cdef inline void finish(Making* made, int code, Argument* text) noexcept nogil:
-    """Put the head before the elements; the text is all of it."""
+    """Write the header before the elements and return the complete encoding in the last argument."""
     cdef size_t head = 2 if made.count < 16 else 4
     cdef uint8_t* at = <uint8_t*>made.at - head
     at[0] = <uint8_t>code

@@ -1,5 +1,4 @@
-# Small values as the commands in Python have them, made of what a record holds, and the other way. `hypercache.values` does the
-# same.
+# Conversion between packed values and the Python collection classes. `hypercache.values` is the Python equivalent.
 
 cdef Py_ssize_t _TEXT_BYTES = bytes_cost(b"")
 cdef Py_ssize_t _HASH_BYTES = Hash().size
@@ -11,7 +10,7 @@ cdef Py_ssize_t _SCORED_BYTES = SortedSet(((b"", 0.0),)).size - SortedSet().size
 
 
 cdef object unpacked(const char* at, size_t size):
-    """Return the value that a record holds."""
+    """Convert a packed value to a Python collection."""
     cdef Packed value
     cdef Argument text
     cdef Py_ssize_t length = 0, count
@@ -62,7 +61,7 @@ cdef object unpacked(const char* at, size_t size):
 
 
 cdef bint pack(object value, char* room, Argument* text) except -1:
-    """Write a value as a record may hold it; False where it is not small, or that is for Python to say."""
+    """Pack a Python collection into a buffer. Return False if it is too large or Python must encode it."""
     cdef Making made
     cdef Packed all
     cdef object kind = type(value), each, other

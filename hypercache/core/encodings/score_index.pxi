@@ -1,4 +1,15 @@
-# The order of a sorted set that is not small: scores and rows in blocks, which lie in their order themselves.
+# Score index: the order of a large sorted set. A blocked sorted array (a two-level B+ tree), where Redis uses a skip list.
+#
+# - Items are ordered by score, then by member. Each points to the member's `DictEntry`.
+# - A search by score is two binary searches: in `firsts`, then in one block. A rank sums `counts` from the nearer end.
+# - A block has up to `BLOCK_COUNT` items and splits in half when full. A block under 25% full merges with a neighbor if the result
+#   is at most half full.
+#
+#   firsts  [ (1.0, a) | (7.5, m) | ... ]      a copy of each block's first item
+#   counts  [ 3        | 2        | ... ]
+#   blocks  [ *        | *        | ... ]
+#             |          +--> [ (7.5, m) | (9.0, c) ]
+#             +--> [ (1.0, a) | (1.0, b) | (4.0, z) ]
 
 cdef enum:
     BLOCK_COUNT = 256
@@ -9,7 +20,7 @@ cdef struct Scored:
     Row* row
 
 cdef struct Order:
-    # Of each block: where it lies, how many it holds, and the first of them once more, so that a search looks into one alone.
+    # Three parallel arrays with one item per block.
     Scored** blocks
     uint32_t* counts
     Scored* firsts
@@ -18,13 +29,13 @@ cdef struct Order:
     int64_t total
 
 cdef struct Spot:
-    # A block, and a place in it: behind its last one in the last block alone.
+    # A block and an offset in it. The offset can be past the end only in the last block.
     uint32_t block
     uint32_t at
 
 
 cdef inline bint is_before(Scored* each, double score, const char* text, size_t size, bint with_it) noexcept nogil:
-    """Say whether a member comes before a score and a text, or, ``with_it``, is that one. NULL stands for a text behind all others."""
+    """Return whether an item sorts before a score and member, or equals them if ``inclusive``. NULL sorts after all members."""
     cdef int order
     if each.score != score:
         return each.score < score
@@ -45,12 +56,12 @@ cdef void end_order(Order* order) noexcept nogil:
 
 
 cdef inline Py_ssize_t order_bytes(Order* order) noexcept nogil:
-    """Return about what it takes of memory: between a half and all of each block is in use."""
+    """Estimate the memory use, assuming that blocks are 75% full."""
     return <Py_ssize_t>(order.total * sizeof(Scored) * 4 // 3 + order.used * 32)
 
 
 cdef inline Scored* next_scored(Order* order, Spot* spot) noexcept nogil:
-    """Return what is at a place that is there, and go on to the next."""
+    """Return the item at a valid position and advance."""
     cdef Scored* each = &order.blocks[spot.block][spot.at]
     spot.at += 1
     if spot.at == order.counts[spot.block] and spot.block + 1 < order.used:
@@ -60,7 +71,7 @@ cdef inline Scored* next_scored(Order* order, Spot* spot) noexcept nogil:
 
 
 cdef inline Scored* scored_before(Order* order, Spot* spot) noexcept nogil:
-    """Go back by one, which must be there, and return it."""
+    """Step back to the previous item, which must exist, and return it."""
     if not spot.at:
         spot.block -= 1
         spot.at = order.counts[spot.block]
@@ -69,7 +80,7 @@ cdef inline Scored* scored_before(Order* order, Spot* spot) noexcept nogil:
 
 
 cdef Spot seek_score(Order* order, double score, const char* text, size_t size, bint with_it) noexcept nogil:
-    """Find the first that does not come before a score and a text (`is_before`)."""
+    """Find the first item for which `is_before` is false."""
     cdef Spot spot
     cdef uint32_t low = 0, high = order.used, middle
     cdef Scored* block
@@ -99,7 +110,7 @@ cdef Spot seek_score(Order* order, double score, const char* text, size_t size, 
 
 
 cdef int64_t place_of_spot(Order* order, Spot spot) noexcept nogil:
-    """Return how many come before a place."""
+    """Return the rank of a position."""
     cdef int64_t place = 0
     cdef uint32_t block
     if 2 * spot.block <= order.used:
@@ -112,7 +123,7 @@ cdef int64_t place_of_spot(Order* order, Spot spot) noexcept nogil:
 
 
 cdef Spot spot_of_place(Order* order, int64_t place) noexcept nogil:
-    """Find a place by how many come before it."""
+    """Return the position of a rank."""
     cdef Spot spot
     cdef int64_t left = order.total - place
     spot.block = spot.at = 0
@@ -133,7 +144,7 @@ cdef Spot spot_of_place(Order* order, int64_t place) noexcept nogil:
 
 
 cdef bint put_scored(Order* order, double score, Row* row) noexcept nogil:
-    """Put a row in its place; False where there is too little memory."""
+    """Insert an entry in order. Return False if out of memory."""
     cdef Spot spot = seek_score(order, score, row_text(row), row.size, False)
     cdef Scored* block
     cdef uint32_t count
@@ -148,7 +159,7 @@ cdef bint put_scored(Order* order, double score, Row* row) noexcept nogil:
         if not insert_block(order, spot.block + 1):
             return False
         if spot.at == count and spot.block + 2 == order.used:
-            # What comes in order leaves full blocks behind.
+            # Appending in order leaves full blocks instead of half-full ones.
             spot.block += 1
             spot.at = 0
         elif not split_block(order, spot.block):
@@ -174,7 +185,7 @@ cdef bint put_scored(Order* order, double score, Row* row) noexcept nogil:
 
 
 cdef bint insert_block(Order* order, uint32_t at) noexcept nogil:
-    """Put an empty block in a place; False where there is too little memory."""
+    """Insert an empty block. Return False if out of memory."""
     cdef uint32_t room
     cdef void* grown
     cdef Scored* block
@@ -214,7 +225,7 @@ cdef void remove_block(Order* order, uint32_t at) noexcept nogil:
 
 
 cdef bint split_block(Order* order, uint32_t at) noexcept nogil:
-    """Move the upper half of a full block to the one behind it, which is empty; where there is too little memory, that one goes."""
+    """Move the upper half of a full block into the empty block after it. If out of memory, remove that block and return False."""
     cdef uint32_t half = BLOCK_COUNT // 2
     cdef Scored* block = <Scored*>realloc(order.blocks[at + 1], BLOCK_COUNT * sizeof(Scored))
     if block == NULL:
@@ -228,7 +239,7 @@ cdef bint split_block(Order* order, uint32_t at) noexcept nogil:
 
 
 cdef void take_scored(Order* order, double score, Row* row) noexcept nogil:
-    """Take out a row that is there, under that score."""
+    """Remove an entry that is present with this score."""
     take_spot(order, seek_score(order, score, row_text(row), row.size, False))
 
 
@@ -248,7 +259,7 @@ cdef void take_spot(Order* order, Spot spot) noexcept nogil:
 
 
 cdef void merge_blocks(Order* order, uint32_t at) noexcept nogil:
-    """Put what a block holds behind the one before it, where both hold little."""
+    """Merge a block with the next one if together they fill at most half a block."""
     cdef uint32_t count = order.counts[at] + order.counts[at + 1]
     cdef Scored* block
     if count > BLOCK_COUNT // 2:
@@ -263,7 +274,7 @@ cdef void merge_blocks(Order* order, uint32_t at) noexcept nogil:
 
 
 cdef void cut_order(Order* order, int64_t begin, int64_t end) noexcept nogil:
-    """Take out what lies between two places; there is something."""
+    """Remove a non-empty range of ranks, excluding `end`."""
     cdef Spot first = spot_of_place(order, begin), last = spot_of_place(order, end)
     cdef Scored* block = order.blocks[last.block]
     cdef uint32_t at, kept = first.block + (1 if first.at else 0)

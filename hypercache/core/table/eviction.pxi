@@ -1,9 +1,9 @@
-# Which records go when memory is full; `hypercache.store.maintenance` has the same in Python.
+# Sampled eviction (approximate LRU, LFU, TTL or random). `hypercache.store.maintenance` is the Python equivalent.
 
 cdef enum:
     SAMPLED_MAX_COUNT = 64
-    EVICTED_SHARE_BITS = 10  # one sample gives up at most one record in 1,024, and one more
-    EVICTED_MAX_COUNT = 7    # the allocator has so many pieces of a length at hand: more cost it a search each, and those that follow, too
+    EVICTED_SHARE_BITS = 10  # one sample evicts at most 1 + count / 1,024 records
+    EVICTED_MAX_COUNT = 7    # the allocator caches 7 chunks per size; each further free, and each later allocation, costs a search
     # Policies, as `hypercache.store.eviction.code_of` numbers them.
     LRU = 1
     LFU = 2
@@ -13,17 +13,17 @@ cdef enum:
 
 
 cdef struct Victim:
-    # A record that may be evicted.
-    uint64_t entry  # what its leaf has of it
-    uint64_t score  # the higher, the sooner it should go
+    # An eviction candidate.
+    uint64_t entry  # its entry in the leaf
+    uint64_t score  # the highest score is evicted first
     uint32_t slot
 
 
 cdef int evict(Table table) except -1:
-    """Remove the records of a sample that should go by the policy; return how many: 0 where none may.
+    """Evict the worst records of one sample. Return their number, or 0 if no record is eligible.
 
-    A large table gives up some records by one sample, of as many each as is set; not where other nodes must hear of them, which
-    costs more than a sample.
+    A large table evicts several records at once and samples `table.samples` records for each. It evicts only one if evictions are
+    replicated, because that costs more than sampling.
     """
     cdef Victim found[SAMPLED_MAX_COUNT]
     cdef Victim worst[SAMPLED_MAX_COUNT]
@@ -34,7 +34,7 @@ cdef int evict(Table table) except -1:
     if table.dirty is not None and not table.alone:
         wanted = 1
     count = weigh_next(table, found, samples * wanted)
-    # By itself: with no branch that depends on a record, the processor waits for all of them at once.
+    # A separate loop: no branch depends on a record, so the cache misses overlap.
     for at in range(count):
         found[at].score = score_of(table, record_in(found[at].entry))
     for at in range(count):
@@ -55,7 +55,7 @@ cdef int evict(Table table) except -1:
 
 
 cdef void fetch_next_sample(Table table, int count) noexcept:
-    """Have about so many records be fetched from where the last sample ended, as far as they lie in small slots of one group."""
+    """Prefetch about `count` records for the next sample, as long as they are in small slots of the same group."""
     cdef Node* group
     cdef Node* leaf
     cdef uint64_t* entries
@@ -72,7 +72,7 @@ cdef void fetch_next_sample(Table table, int count) noexcept:
             return
         entries = <uint64_t*>leaf.at
         for at in range(leaf.size):
-            # Without a branch, as in `weigh_next`: for a free place the leaf is fetched again.
+            # Branchless, as in `next_sample`: an empty bucket prefetches the leaf again.
             fetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
         count -= leaf.count
         if which + 2 * AHEAD_COUNT < fanout(1):
@@ -80,10 +80,10 @@ cdef void fetch_next_sample(Table table, int count) noexcept:
 
 
 cdef int weigh_next(Table table, Victim* found, int count) except -1:
-    """Find so many of the records that may go, from where the last call ended; return how many there are.
+    """Collect up to `count` candidates, continuing from the clock hand. Return their number.
 
-    Which keys share a slot, and where they lie in it, is chance already: so this is a sample, it finds each record once before any
-    again, and what comes next can be fetched.
+    Hashing already randomizes the order of keys, so a sequential scan is a random sample. It also visits each record once per cycle
+    and allows prefetching.
     """
     cdef Node* leaf
     cdef uint64_t* entries
@@ -108,7 +108,7 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
         entries = <uint64_t*>leaf.at
         at = table.hand_place if owned is None or owned[slot] else leaf.size
         while at < leaf.size and have < count and not (expiring or around):
-            # Without a branch: which places are taken is chance, and each wrong guess costs as much as ten places.
+            # Branchless: occupancy is random, and a misprediction costs as much as scanning 10 buckets.
             found[have].entry, found[have].slot = entries[at], slot
             have += entries[at] != 0
             at += 1
@@ -130,7 +130,7 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
 
 
 cdef inline uint64_t score_of(Table table, Record* record) noexcept:
-    """Return a number that is the higher, the sooner a record should go."""
+    """Return a record's eviction score. The highest score is evicted first."""
     cdef int policy = table.policy & ~VOLATILE
     if table.has_expired(record):
         return 0xFFFFFFFFFFFFFFFFULL
@@ -144,7 +144,7 @@ cdef inline uint64_t score_of(Table table, Record* record) noexcept:
 
 
 cdef int remove_found(Table table, Victim* found) except -1:
-    """Remove a record that has expired, or is evicted, and note that where others must hear of it."""
+    """Remove an expired or evicted record, and record the deletion for replication and client invalidation."""
     cdef Record* record = record_in(found.entry)
     cdef bint expired = table.has_expired(record)
     cdef Py_ssize_t before
@@ -168,7 +168,7 @@ cdef int remove_found(Table table, Victim* found) except -1:
 
 
 cdef int take_found(Table table, Victim* found) except -1:
-    """Take out a record without a look for its key."""
+    """Remove a record without a key lookup."""
     cdef Path path
     cdef Node* group = below(&table.root, found.slot >> 7)
     cdef Node* leaf = below(group, found.slot & 127)
@@ -189,7 +189,7 @@ cdef int take_found(Table table, Victim* found) except -1:
 
 
 cdef int draw(Table table, Record** found, int count, bint expiring, owned) except -1:
-    """Find records by chance; return how many there are."""
+    """Collect up to `count` records from a random position. Return their number."""
     cdef Position position
     cdef Node* leaf
     cdef Node* node
@@ -240,10 +240,10 @@ cdef int draw(Table table, Record** found, int count, bint expiring, owned) exce
 
 
 cdef int pick(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
-    """Take records of a leaf from anywhere on, until there are enough."""
+    """Add records of a leaf to `found`, starting at a random bucket, until it has `count`. Return the new total."""
     cdef uint64_t* entries = <uint64_t*>leaf.at
     cdef uint32_t at = <uint32_t>(table.chance() % leaf.size), step
-    # A leaf is come by twice where a draw goes once around.
+    # A scan that wraps around visits a leaf twice, so skip duplicates.
     cdef int before = have if around else 0, known
     cdef Record* record
     for step in range(leaf.size):

@@ -1,9 +1,9 @@
-# Records whose deadline has passed, removed in steps.
+# Active expiry: incremental removal of expired records.
 
 
 @cython.final
 cdef class Expiry:
-    """One round of `Table.expire`."""
+    """State of one call of `Table.expire`."""
 
     cdef Table table
     cdef int limit, left, seen, removed
@@ -15,7 +15,7 @@ cdef class Expiry:
         self.gone = [] if named else None
 
     cdef void look(self, Node* node, int depth, uint32_t slot, Py_ssize_t* used):
-        """Remove what is due below a node, and note what is due next there."""
+        """Remove the expired records below a node and update its earliest deadline."""
         cdef int which, before = self.removed
         cdef int64_t due = NEVER
         if depth >= SLOT_DEPTH and node.size != FORK:
@@ -67,7 +67,7 @@ cdef class Expiry:
                 self.gone.append((key_of(record), stamp_from(record.clock, origin_of(record, table.own))))
             if table.reader != NULL:
                 needed = not (<Frozen>table.reader).passed(slot, hash_of(key_at(record), key_size(record)))
-            # What moves up to this place is looked at next.
+            # Removal may shift another entry into this bucket, so do not advance.
             remove_entry(entries, leaf.size, at)
             leaf.count -= 1
             leaf.expiring -= 1

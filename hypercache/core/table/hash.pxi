@@ -1,11 +1,11 @@
-# Hashes: slots by CRC16, places in tables by a seeded hash, digests by xxh64.
+# Hash functions: CRC16 for slots, a seeded hash for buckets, xxh64 for digests and CRC-64 for DUMP payloads.
 
 cdef extern from *:
     """
     #include <stdint.h>
     #include <string.h>
 
-    /* CRC16 (XMODEM) eight bytes at a time: table k says what a byte does that k more bytes follow. */
+    /* CRC16 (XMODEM), slicing-by-8: table k is the contribution of a byte that is followed by k more bytes. */
     static uint16_t hc_crc[8][256];
 
     static void hc_crc_make(void) {
@@ -33,7 +33,7 @@ cdef extern from *:
     static inline uint64_t hc_read64(const uint8_t *p) { uint64_t v; memcpy(&v, p, 8); return v; }
     static inline uint64_t hc_read32(const uint8_t *p) { uint32_t v; memcpy(&v, p, 4); return v; }
 
-    /* Multiply and fold, as the wyhash family does: with seeds that nobody knows no keys can be chosen to collide. */
+    /* Multiply and fold, as in wyhash. Secret seeds keep clients from choosing keys that collide. */
     static inline uint64_t hc_fold(uint64_t a, uint64_t b) {
         __uint128_t product = (__uint128_t)a * b;
         return (uint64_t)product ^ (uint64_t)(product >> 64);
@@ -58,7 +58,7 @@ cdef extern from *:
         return hc_fold(hc_fold(a ^ seeds[1], b ^ state), seeds[2]);
     }
 
-    /* xxh64, seed 0, as its specification has it. */
+    /* xxh64 with seed 0. */
     #define HC_P1 0x9E3779B185EBCA87ULL
     #define HC_P2 0xC2B2AE3D27D4EB4FULL
     #define HC_P3 0x165667B19E3779F9ULL
@@ -91,7 +91,7 @@ cdef extern from *:
         return h ^ h >> 32;
     }
 
-    /* The CRC-64 of Redis' dumps: `hypercache.values.crc64` says which. Eight bytes at a time, as above. */
+    /* The CRC-64 of Redis DUMP payloads (`hypercache.values.crc64`), slicing-by-8. */
     static uint64_t hc_crc64_table[8][256];
 
     static void hc_crc64_make(void) {
@@ -133,7 +133,7 @@ cdef extern from *:
 
 hc_crc_make()
 
-# One set for the process, drawn at its start.
+# Random seeds, chosen once per process.
 cdef uint64_t[3] SEEDS
 SEEDS[0], SEEDS[1], SEEDS[2] = [int.from_bytes(urandom(8), "little") | 1 for _ in range(3)]
 
@@ -142,7 +142,7 @@ cdef uint32_t SLOT_MASK = 16383
 
 
 def divide(int slots):
-    """For simulations, before there are keys: have them divided into so many slots, a power of two, and lie alike in every process."""
+    """Set the slot count (a power of two) and use fixed hash seeds. For simulations; call it before any key is stored."""
     global SLOT_MASK
     SLOT_MASK = slots - 1
     SEEDS[0], SEEDS[1], SEEDS[2] = 1, 3, 5
@@ -152,7 +152,7 @@ hc_crc64_make()
 
 
 def crc64(bytes data not None):
-    """Return the checksum that Redis' dumps have (`hypercache.values.crc64`)."""
+    """Return the checksum of a Redis DUMP payload (`hypercache.values.crc64`)."""
     return hc_crc64(<const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
@@ -161,7 +161,7 @@ cdef inline uint64_t hash_of(const char* key, size_t size) noexcept nogil:
 
 
 cdef inline uint32_t slot_of(const char* key, size_t size) noexcept nogil:
-    """Return the slot of a key: of its hash tag, where it has one that is not empty, else of all."""
+    """Return a key's slot: from its hash tag if it has a non-empty one, otherwise from the whole key."""
     cdef const char* begin = <const char*>memchr(key, c"{", size)
     cdef const char* end
     if begin != NULL:

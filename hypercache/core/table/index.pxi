@@ -1,19 +1,37 @@
-# Where records are found: a tree whose leaves are small tables.
+# Key index: a radix tree whose leaves are open-addressing hash tables.
 #
-# The root has 128 nodes, each of these 128 slots. A slot is a leaf until it holds `LEAF_MAX_COUNT` records; then it has 256 nodes
-# below it, by bits of the keys' hashes, and so on. So no growth ever touches more than a leaf, however many keys share a hash tag.
+# - The first two levels select the slot, so per-slot operations need no separate index.
+# - A leaf that reaches `LEAF_MAX_COUNT` records splits into 256 children by the next byte of the key hash, lowest byte first.
+#   Growth therefore never rehashes more than one leaf, however many keys share a hash tag.
+# - Leaves use linear probing and backward-shift deletion. A leaf grows by 50% at 80% load and halves below 25%.
+# - Each node has counts and a lower bound of the deadlines below it, for sampling and active expiry.
 #
-# An entry of a leaf is the address of a record, with the upper 16 bits of its key's hash in the address' upper 16, which no address
-# in user space has. It lies at the place that these bits name, or at the next free one behind it. That is enough to find a key by
-# one look into its record, and to move entries by none.
+#   depth 0              root
+#                         | slot >> 7
+#   depth 1    [ 0 | 1 | ... | 127 ]                  groups
+#                    | slot & 127
+#   depth 2    [ 0 | 1 | ... | 127 ]                  slots
+#                |              | hash & 255
+#   depth 3    leaf     [ 0 | 1 | ... | 255 ]         only below a slot that has split
+#                             |
+#                           leaf: [ entry | 0 | entry | entry | 0 | ... ]
+#
+# An entry is 64 bits, and 0 marks an empty bucket. User-space addresses leave the top 16 bits free:
+#
+#   63              48 47                             0
+#   +-----------------+-------------------------------+
+#   | top 16 of hash  | address of the `Record`       |
+#   +-----------------+-------------------------------+
+#
+# The 16 hash bits determine the entry's home bucket. A lookup therefore usually reads one record, and moving entries reads none.
 
 cdef struct Node:
-    void* at           # of a leaf its entries, else the nodes below
-    int64_t due        # no deadline below it is earlier
-    uint32_t size      # how many places a leaf has; FORK where there are nodes below
-    uint32_t count     # records below
-    uint32_t expiring  # those with a deadline
-    uint32_t version   # of a slot: changes when a record does
+    void* at           # the buckets of a leaf, or the children of an inner node
+    int64_t due        # lower bound of the deadlines in this subtree
+    uint32_t size      # bucket count of a leaf; FORK for an inner node
+    uint32_t count     # records in this subtree
+    uint32_t expiring  # of those, the records with a deadline
+    uint32_t version   # slot nodes only: changes whenever a record of the slot changes
 
 cdef enum:
     FORK = 0xFFFFFFFF
@@ -27,12 +45,12 @@ cdef int64_t NEVER = 0x7FFFFFFFFFFFFFFF
 
 
 cdef inline int fanout(int depth) noexcept nogil:
-    """Return how many nodes are below one of that depth."""
+    """Return the number of children of a node at `depth`."""
     return 128 if depth < SLOT_DEPTH else 256
 
 
 cdef inline int digit(uint32_t slot, uint64_t hashed, int depth) noexcept nogil:
-    """Return which of the nodes below one of that depth a key belongs to."""
+    """Return which child of a node at `depth` a key belongs to."""
     if depth == 0:
         return slot >> 7
     if depth == 1:
@@ -49,12 +67,12 @@ cdef inline Record* record_in(uint64_t entry) noexcept nogil:
 
 
 cdef inline uint32_t home_of(uint64_t entry, uint32_t size) noexcept nogil:
-    """Return the place that an entry's hash names."""
+    """Return an entry's home bucket."""
     return <uint32_t>((entry >> 48) * size >> 16)
 
 
 cdef inline Node* leaf_of(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
-    """Return the leaf that a key belongs to; NULL where there is none."""
+    """Return the leaf that a key belongs to, or NULL if it does not exist."""
     cdef Node* node = root
     cdef int depth = SLOT_DEPTH
     if node.at == NULL:
@@ -70,7 +88,7 @@ cdef inline Node* leaf_of(Node* root, uint32_t slot, uint64_t hashed) noexcept n
 
 
 cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, size_t size) noexcept nogil:
-    """Return where a key's entry is in its leaf; NULL where it is not there."""
+    """Return a pointer to a key's entry in its leaf, or NULL if the key is absent."""
     cdef uint64_t* entries = <uint64_t*>leaf.at
     cdef uint32_t places = leaf.size
     cdef uint32_t at = home_of(hashed, places)
@@ -90,7 +108,7 @@ cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, siz
 
 
 cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
-    """Return the entry that a key most likely has, by its hash alone; 0 where it has none."""
+    """Return the first entry whose hash bits match, without comparing keys, or 0."""
     cdef uint64_t* entries = <uint64_t*>leaf.at
     cdef uint32_t at = home_of(hashed, leaf.size)
     while entries[at] and entries[at] >> 48 != hashed >> 48:
@@ -100,9 +118,9 @@ cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
     return entries[at]
 
 
-# A key is found by three looks, each of which may wait for memory: at its slot, at its place in a leaf, at its record. These have the
-# processor fetch one of them, by what the one before has brought. They are called with other work in between: a processor that is
-# asked for dozens of lines at once waits, or drops some.
+# A lookup has three dependent cache misses: the slot node, the bucket and the record. Each function below prefetches one of them
+# and relies on the previous prefetch. Callers interleave them with other work, because a CPU stalls or drops prefetches if dozens
+# are outstanding.
 
 cdef inline void fetch_slot(Node* root, uint32_t slot) noexcept nogil:
     if root.at != NULL and below(root, slot >> 7).at != NULL:
@@ -134,7 +152,7 @@ cdef inline void add_entry(uint64_t* entries, uint32_t places, uint64_t entry) n
 
 
 cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept nogil:
-    """Take an entry out; those behind it that are not where they belong move up."""
+    """Remove an entry and shift displaced entries back into the gap."""
     cdef uint32_t hole = at, home
     while True:
         at += 1
@@ -143,7 +161,7 @@ cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept
         if not entries[at]:
             break
         home = home_of(entries[at], places)
-        # It may move to the hole unless its home lies between the hole and it, around the end, too.
+        # An entry stays if its home bucket is in the cyclic range (hole, entry].
         if (hole < home <= at) if hole <= at else (hole < home or home <= at):
             continue
         entries[hole] = entries[at]
@@ -152,7 +170,7 @@ cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept
 
 
 cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
-    """Give a leaf another number of places; False where there is no memory."""
+    """Rehash a leaf into a new number of buckets. Return False if out of memory."""
     cdef uint64_t* old = <uint64_t*>leaf.at
     cdef uint64_t* entries = <uint64_t*>calloc(places, sizeof(uint64_t))
     cdef uint32_t at
@@ -171,7 +189,7 @@ cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
 
 
 cdef bint fork(Node* node, int depth, Py_ssize_t* used) noexcept nogil:
-    """Give a node that is empty nodes below it; False where there is no memory."""
+    """Allocate the children of an empty node. Return False if out of memory."""
     cdef Node* nodes = <Node*>calloc(fanout(depth), sizeof(Node))
     cdef int which
     if nodes == NULL:
@@ -185,7 +203,7 @@ cdef bint fork(Node* node, int depth, Py_ssize_t* used) noexcept nogil:
 
 
 cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
-    """Spread a leaf's records over nodes below it; False where there is no memory: then it stays as it is."""
+    """Distribute a leaf's records over new children. If out of memory, return False and leave the leaf unchanged."""
     cdef Node parts
     cdef Node* part
     cdef uint64_t* entries = <uint64_t*>leaf.at
@@ -223,7 +241,7 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
 
 
 cdef inline bint has_place(Node* leaf, Py_ssize_t* used) noexcept nogil:
-    """Make a place for one more entry in a leaf; False where there is no memory."""
+    """Grow a leaf if it needs space for one more entry. Return False if out of memory."""
     if leaf.at == NULL:
         return resize(leaf, LEAF_MIN_SIZE, used)
     if (leaf.count + 1) * 5 > leaf.size * 4:
@@ -232,7 +250,7 @@ cdef inline bint has_place(Node* leaf, Py_ssize_t* used) noexcept nogil:
 
 
 cdef inline void drop_leaf(Node* leaf, Py_ssize_t* used) noexcept nogil:
-    """Free a leaf's table, not its records."""
+    """Free a leaf's buckets, but not its records."""
     if leaf.at != NULL:
         used[0] -= cost_of(leaf.size * sizeof(uint64_t))
         free(leaf.at)
@@ -250,13 +268,13 @@ cdef int64_t soonest_below(Node* node, int depth) noexcept nogil:
 
 
 cdef struct Path:
-    # From the root to the leaf of a key.
+    # The nodes from the root to a key's leaf.
     Node* nodes[DEPTH_MAX + 2]
     int last
 
 
 cdef bint walk(Node* root, uint32_t slot, uint64_t hashed, bint create, Path* path, Py_ssize_t* used) noexcept nogil:
-    """Find the way to a key's leaf; False where there is none, or no memory to make it."""
+    """Fill in the path to a key's leaf. Return False if it does not exist or, with `create`, if out of memory."""
     cdef Node* node = root
     cdef int depth = 0
     path.nodes[0] = root
@@ -274,7 +292,7 @@ cdef bint walk(Node* root, uint32_t slot, uint64_t hashed, bint create, Path* pa
 
 
 cdef void tidy(Path* path, Py_ssize_t* used) noexcept nogil:
-    """Give back what a removal has left empty on a path, and half of a leaf that is nearly so."""
+    """After a removal, free the empty nodes on a path and halve the leaf if it is under 25% full."""
     cdef Node* node = path.nodes[path.last]
     cdef int depth
     if node.count and node.size > LEAF_MIN_SIZE and node.count * 4 < node.size:
@@ -292,16 +310,16 @@ cdef void tidy(Path* path, Py_ssize_t* used) noexcept nogil:
 
 
 cdef struct Position:
-    # A place in the order of the leaves: which of the nodes below each. All leaves before it are done with.
+    # A cursor over the leaves: the child index at each depth. All leaves before it have been visited.
     int digits[DEPTH_MAX + 1]
     int length
 
 
 cdef Node* seek(Node* node, int depth, Position* position, int bound, bint expiring) noexcept nogil:
-    """Return the first leaf with records at or behind a position, which becomes its own; NULL where there is none.
+    """Move a cursor to the first non-empty leaf at or after it. Return that leaf, or NULL.
 
-    `bound` is how much of the position counts at this depth: its length at first. With `expiring` those with a deadline count
-    alone.
+    `bound` is the number of cursor digits that still apply; pass the cursor's length. With `expiring`, only records with a deadline
+    count.
     """
     cdef int which
     cdef Node* found
@@ -322,7 +340,7 @@ cdef Node* seek(Node* node, int depth, Position* position, int bound, bint expir
 
 
 cdef bint step_over(Position* position) noexcept nogil:
-    """Go behind the leaf at a position; False at the end."""
+    """Move a cursor past its current leaf. Return False at the end of the tree."""
     while position.length:
         position.length -= 1
         position.digits[position.length] += 1
@@ -333,7 +351,7 @@ cdef bint step_over(Position* position) noexcept nogil:
 
 
 cdef bint is_above(Position* position, Position* other) noexcept nogil:
-    """Say whether a position is on the way to another one."""
+    """Return whether `position` is a proper ancestor of `other`."""
     cdef int depth
     if position.length >= other.length:
         return False
@@ -344,7 +362,7 @@ cdef bint is_above(Position* position, Position* other) noexcept nogil:
 
 
 cdef bint is_done(Position* position, uint32_t slot, uint64_t hashed) noexcept nogil:
-    """Say whether a key belongs to a leaf before a position."""
+    """Return whether a key belongs to a leaf before the cursor."""
     cdef int depth, which
     for depth in range(position.length):
         which = digit(slot, hashed, depth)

@@ -1,14 +1,15 @@
-# Trees as a whole: records that a table has let go of, and what is done with all that is below a node.
+# Operations on whole subtrees of the index, and trees that are detached from their table.
 
 
 @cython.final
 cdef class Tree:
-    """Records that a table has let go of: to be read, sifted or freed."""
+    """An index detached from its table, waiting to be read by a snapshot, filtered after a flush, or freed."""
 
     cdef Node root
-    # How many frozen copies read it.
+    # Number of snapshots that read this tree.
     cdef int readers
-    # After a flush: what is not above this stamp is gone; and by slot, whether the rest was brought back.
+    # After a flush, records with a stamp at or below the floor are deleted. `restored` flags the slots whose survivors are back in
+    # the table.
     cdef uint64_t floor_clock, floor_origin
     cdef bytearray sifted
 
@@ -21,7 +22,7 @@ cdef class Tree:
 
 
 cdef void mark_slots(Node* root, bytearray flags, bytearray sifted):
-    """Set a 1 for each slot that holds records, but for those of a flush that were brought back."""
+    """Set the flag of each slot that has records, except slots already restored after a flush."""
     cdef Node* group
     cdef int which, slot
     if root.at == NULL:
@@ -38,7 +39,7 @@ cdef Py_ssize_t NOTHING_LEFT = -0x7FFFFFFFFFFFFFFF
 
 
 cdef void free_below(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssize_t least, list bulky):
-    """Free up to so many records (all where it is negative) or until ``used`` is below ``least``, and the nodes that are empty then."""
+    """Free records and emptied nodes. Stop after `limit` records (negative: no limit) or when `used` falls below `minimum`."""
     cdef uint64_t* entries
     cdef uint32_t at, before
     cdef int which
@@ -75,7 +76,7 @@ cdef void free_below(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssiz
 
 @cython.final
 cdef class Records:
-    """Those below a node, for as long as none of them changes."""
+    """Array of the records below a node. Valid only until one of them changes."""
 
     cdef Record** at
     cdef uint32_t count

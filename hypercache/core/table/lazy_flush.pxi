@@ -1,4 +1,7 @@
-# What a flush from elsewhere has left, brought back slot by slot, and what a copy that was given up has.
+# Lazy flush, and cleanup after an aborted snapshot.
+#
+# A flush replicated from another node deletes only records stamped at or below its floor. The table detaches its whole index, and
+# newer records are moved back slot by slot, on access or in the background.
 
 
 cdef void sift_all(Table table):
@@ -7,12 +10,12 @@ cdef void sift_all(Table table):
         before = len(table.old)
         sift_some(table, 1 << 30)
         if len(table.old) == before:
-            # There is no memory to bring all back now.
+            # Out of memory: the rest is restored later.
             return
 
 
 cdef void sift_some(Table table, int limit):
-    """Bring back what a flush left of some slots."""
+    """Restore slots of the oldest flushed tree, up to about `limit` slots and records."""
     cdef Tree tree = table.old[0]
     cdef Py_ssize_t before
     cdef int slot
@@ -29,7 +32,7 @@ cdef void sift_some(Table table, int limit):
 
 
 cdef void restore(Table table, uint32_t slot):
-    """Bring back what a flush left of a slot."""
+    """Restore a slot from all flushed trees."""
     cdef Tree tree
     if slot <= SLOT_MASK:
         for tree in table.old:
@@ -38,7 +41,7 @@ cdef void restore(Table table, uint32_t slot):
 
 
 cdef bint restore_from(Table table, Tree tree, uint32_t slot):
-    """Bring a slot's records back that are above the floor; False where there is no memory: then it is tried again."""
+    """Move a slot's records above the floor back into the table. Return False if out of memory; a later call retries."""
     cdef Node* group
     cdef Node* node
     cdef uint32_t gone
@@ -90,7 +93,7 @@ cdef bint restore_below(Table table, Tree tree, Node* node, int depth, uint32_t 
 
 
 cdef bint bring_back(Table table, Record* record, uint32_t slot, bint as_copy, Py_ssize_t* used):
-    """Put a record, or a copy of it, where it is found."""
+    """Insert a record, or a copy of it, into the table unless the key already exists. Return False if out of memory."""
     cdef Path path
     cdef Record* copy = record
     cdef Node* node
@@ -130,7 +133,7 @@ cdef bint bring_back(Table table, Record* record, uint32_t slot, bint as_copy, P
 
 
 cdef void unmark(Table table):
-    """Clear what a copy that was given up has left on the records of a leaf."""
+    """Clear, in one leaf, the `AFTER_SNAPSHOT` flags left by an aborted snapshot."""
     cdef Node* leaf = seek(&table.root, 0, &table.marks, table.marks.length, False)
     cdef uint64_t* entries
     cdef uint32_t at

@@ -1,8 +1,13 @@
-# Records as files have them: ReplicateData in version 0x02 with its number and its stamp, a LogBatch behind each batch.
+# On-disk format of records: ReplicateData frames of version 0x02, with a LogBatch frame after each batch.
 #
-# `hypercache.persistence` has the same in Python, which is the specification. Here is what nearly every record is: a string that is
-# set, a key that is deleted. Whatever else stands in a file, and whatever is wrong with it, is left in its place to Python, which
-# says so.
+# `hypercache.persistence` is the reference implementation. This file handles the common cases: setting a string or a packed
+# collection, and deleting a key. It stops at any other frame and at any damage, which Python then handles or reports.
+#
+# Numbers are big-endian; sizes are in bytes:
+#
+#   header   | magic 4 | version 1 | type 1 | payload size 4 | payload CRC-32 4 |
+#   payload  | flags 1 | number in batch 4 | clock 8 | origin 8 | operation 1 |
+#            | store size 1 | key size 4 | value size 4 | TTL in ns 8 | store | key | value |
 
 from cpython.memoryview cimport PyMemoryView_FromMemory
 from cpython.buffer cimport PyBUF_READ
@@ -12,7 +17,7 @@ from hypercache.core.checksum import crc32_of_long
 
 cdef extern from *:
     """
-    /* CRC-32 (IEEE) eight bytes at a time, as above. */
+    /* CRC-32 (IEEE), slicing-by-8. */
     static uint32_t hc_crc32_tables[8][256];
 
     static void hc_crc32_make(void) {
@@ -40,7 +45,7 @@ cdef extern from *:
         return ~crc;
     }
 
-    /* What `hypercache.core.checksum` says of the vector registers. */
+    /* Clears the upper halves of the vector registers; `hypercache.core.checksum` explains why. */
     static inline void hc_clear_vectors(void) {
     #ifdef __x86_64__
         if (__builtin_cpu_supports("avx")) __asm__ volatile("vzeroupper");
@@ -76,9 +81,9 @@ cdef enum:
     SET_TYPED_RECORD = 7
     DELETE_RECORD = 2
     NS_PER_MS = 1000000
-    # From here up the time of a call into Python is well spent.
+    # From this size on, the faster CRC is worth a call into Python.
     LONG_FRAME_BYTES = 2048
-    # What `Filling.take` has done, where it was not for others.
+    # Results of `RecordApplier.apply`; 0 means that Python must handle the record.
     TAKEN = 1
     NOT_LATER = 2
 
@@ -97,16 +102,16 @@ cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
 # Writing
 
 cdef struct Frames:
-    # Frames of one store's records, as they are made.
+    # Output buffer for the frames of one store.
     Output out
     const char* store
     uint8_t store_size
-    uint32_t count   # with those that the batch had before
-    Py_ssize_t most  # at so many bytes it is enough
+    uint32_t count   # records in the batch, including those of earlier calls
+    Py_ssize_t most  # stop at this many bytes
 
 
 cdef inline uint64_t life_ns(int64_t deadline, uint64_t clock) noexcept nogil:
-    """Return what a frame says of a deadline (`hypercache.changes.stamps.ttl_of`)."""
+    """Convert a deadline to a frame's TTL field (`hypercache.changes.stamps.ttl_of`)."""
     cdef int64_t life = deadline - <int64_t>(clock >> 16)
     if not deadline:
         return 0
@@ -116,7 +121,7 @@ cdef inline uint64_t life_ns(int64_t deadline, uint64_t clock) noexcept nogil:
 
 
 cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
-    """Add a record that is set; False where it is not written so."""
+    """Append the frame of a record. Return False if Python must encode it."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record), size
     cdef uint8_t* at
     if record.value_size == OBJECT or value_bytes > LONGEST_WHOLE:
@@ -139,7 +144,7 @@ cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
     hc_put32(at + 27, <uint32_t>value_bytes)
     hc_put64(at + 31, life_ns(deadline_of(record), record.clock))
     memcpy(at + RECORD_HEAD_BYTES, frames.store, frames.store_size)
-    # Key and value lie beside each other.
+    # Key and value are contiguous.
     memcpy(at + RECORD_HEAD_BYTES + frames.store_size, key_at(record), key_bytes + value_bytes)
     hc_put32(at - 4, <uint32_t>crc32_of(at, size))
     frames.count += 1
@@ -148,7 +153,7 @@ cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
 
 cdef int begin_frames(Frames* frames, bytes store, uint32_t count, Py_ssize_t most) except -1:
     if PyBytes_GET_SIZE(store) > 255:
-        raise OverflowError("the name of a store is too long")
+        raise OverflowError("the store name is too long")
     frames.out.at = NULL
     frames.out.size = frames.out.room = 0
     frames.store = PyBytes_AS_STRING(store)
@@ -163,17 +168,18 @@ cdef inline bint is_full(Frames* frames) noexcept:
 
 
 def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize_t most, int limit):
-    """Return the next records of a frozen copy.
+    """Encode the next records of a snapshot.
 
     Args:
-        copy: the copy.
+        copy: the snapshot.
         store: the store's name.
-        count: how many records their batch has already.
-        most: at so many bytes it ends.
-        limit: at so many records.
+        count: number of records already in the batch.
+        maximum: stop at this many bytes.
+        limit: stop at about this many records.
 
     Returns:
-        Frames; how many they are; key, value, deadline and stamp of those that have none. At the end there is nothing of either.
+        The frames, their number, and (key, value, deadline, stamp) of each record that Python must encode. At the end of the
+        snapshot there are neither frames nor records.
     """
     cdef Frames frames
     if type(copy) is not Frozen:
@@ -187,17 +193,17 @@ def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize
 
 
 def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t most, changes):
-    """Return the records of keys as they are now.
+    """Encode the current records of changed keys.
 
     Args:
-        table: has them.
+        table: the store's table.
         store: the store's name.
-        count: how many records their batch has already.
-        most: at so many bytes it ends.
-        changes: yields keys, each with what is known of its change (`hypercache.changes.outbox.Change`).
+        count: number of records already in the batch.
+        maximum: stop at this many bytes.
+        changes: iterator of keys, each with its `hypercache.changes.outbox.Change`.
 
     Returns:
-        Frames; how many they are; the first key that there is more to say of, with its change, else None.
+        The frames, their number, and the first (key, change) that Python must encode, or None.
     """
     cdef Frames frames
     cdef Record* record
@@ -227,16 +233,16 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
 # Reading
 
 def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durable):
-    """Find the batches that follow each other from a place on, whole and sound.
+    """Scan consecutive complete and valid batches.
 
     Args:
-        data: a piece of a file.
-        at: where in it a batch begins.
-        base: where in the file the piece begins.
-        durable: up to where the file was durable by the batch before.
+        data: a chunk of a file.
+        pos: offset of a batch in the chunk.
+        base: file offset of the chunk.
+        durable: the durable file offset recorded by the previous batch.
 
     Returns:
-        Where the last of them ends; up to where the file was durable by that one.
+        The end of the last valid batch, and the durable file offset that it records.
     """
     cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
     cdef const uint8_t* frame
@@ -269,18 +275,18 @@ def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durabl
 
 
 def load_records(dict stores not None, bytes data not None, size_t at, size_t stop, int limit):
-    """Put records into their stores, up to so many, unless what is held there is as late.
+    """Load records into their stores, skipping those that are not newer than the stored version.
 
     Args:
-        stores: by name.
-        data: has them, in batches that are whole and sound.
-        at: where the first one begins.
-        stop: where the last batch ends.
-        limit: how many are wanted.
+        stores: the stores by name.
+        data: complete, validated batches.
+        pos: offset of the first record.
+        stop: end of the last batch.
+        limit: maximum number of records.
 
     Returns:
-        Where it ended; how many there were; the latest stamp of them. Where there were fewer than wanted, and it is not the end,
-        the next one is for others to read.
+        The offset reached, the number of records and their highest stamp. If neither `limit` nor `stop` was reached, Python must
+        read the next record.
     """
     cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
     cdef const uint8_t* frame
@@ -291,7 +297,7 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
     cdef uint64_t clock, origin, life, clock_max = 0, origin_max = 0
     cdef int count = 0
     if stop > <size_t>PyBytes_GET_SIZE(data):
-        raise ValueError("a batch ends behind its data")
+        raise ValueError("a batch extends past the end of the data")
     while at < stop and stop - at >= FRAME_HEAD_BYTES and count < limit:
         frame = start + at
         length = hc_u32(frame + 6)
@@ -330,7 +336,7 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
 
 
 cdef Filling filling_of(dict stores, const char* name, size_t size):
-    """Return what fills the store of a name; None where it is for others to find."""
+    """Return an applier for the named store, or None if Python must resolve the name."""
     try:
         store = stores.get(PyBytes_FromStringAndSize(name, size).decode())
     except UnicodeDecodeError:
@@ -340,7 +346,7 @@ cdef Filling filling_of(dict stores, const char* name, size_t size):
 
 @cython.final
 cdef class Filling:
-    """A store that is filled; what is taken is no news to anybody (`hypercache.store.replica.Replica.apply_put`, `apply_delete`)."""
+    """Applies records to a store without journaling them (`hypercache.store.replica.Replica.apply_put`, `apply_delete`)."""
 
     cdef Table table
     cdef object buried
@@ -356,7 +362,7 @@ cdef class Filling:
     cdef int take(
         self, int operation, const char* key, size_t size, size_t value_bytes, int64_t deadline, uint64_t clock, uint64_t origin
     ) except -1:
-        """Take a record, or a deletion, unless what is held is as late; 0 where it is neither, or more than that."""
+        """Apply a put or a delete unless the stored version is at least as new. Return 0 if Python must handle it."""
         return self.take_at(operation, key, size, value_bytes, deadline, clock, origin, slot_of(key, size), hash_of(key, size))
 
     cdef int take_at(
@@ -371,7 +377,7 @@ cdef class Filling:
         uint32_t slot,
         uint64_t hashed,
     ) except -1:
-        """Do so where slot and hash of the key are known."""
+        """Like `apply`, with the key's slot and hash already computed."""
         cdef Table table = self.table
         cdef Record* record
         if not clock and not origin:
@@ -380,7 +386,7 @@ cdef class Filling:
             if operation == SET_TYPED_RECORD and not is_packed(key + size, value_bytes):
                 return 0
             if value_bytes > LONG_VALUE_BYTES:
-                # An object is made of it.
+                # Stored as a Python object.
                 return 0
             if deadline and deadline <= table.now:
                 return 0
@@ -412,7 +418,7 @@ cdef class Filling:
 
 
 cdef inline int64_t deadline_from(uint64_t life, uint64_t clock) noexcept nogil:
-    """Return the deadline that a frame tells (`hypercache.changes.stamps.deadline_of`)."""
+    """Convert a frame's TTL field to a deadline (`hypercache.changes.stamps.deadline_of`)."""
     cdef int64_t since = <int64_t>life
-    # Rounded up: cdivision cuts off towards zero.
+    # Round up: C division truncates towards zero.
     return max(<int64_t>1, <int64_t>(clock >> 16) + since // NS_PER_MS + (since > 0 and since % NS_PER_MS != 0))

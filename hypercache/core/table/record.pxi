@@ -1,27 +1,36 @@
-# A record: one piece of memory, and what it says.
+# Record: one key with its value and metadata, in a single allocation.
 #
-# Behind the head stand key and value, then the deadline and the origin of the stamp, where there are any: at the end, so that they
-# come and go without the value being moved.
+# - Strings up to `LONG_VALUE_BYTES` and packed collections are stored inline. Any other value is an `ObjectRef`.
+# - The optional fields come last, so adding or removing them does not move the value.
+#
+#   0       8      12         16           20
+#   +-------+------+----------+------------+-----+-------+------------+------------+
+#   | clock | used | key_size | value_size | key | value | deadline 8 | origin 8   |
+#   +-------+------+----------+------------+-----+-------+------------+------------+
+#                                                          if EXPIRES   if FOREIGN
+#
+#   key_size:    bit 31 AFTER_SNAPSHOT, bit 30 FOREIGN, bit 29 EXPIRES, bits 0-28 the length
+#   value_size:  bit 31 PACKED, bits 0-30 the length; all ones means OBJECT
 
 cdef packed struct Record:
-    uint64_t clock     # the upper half of the stamp
-    uint32_t used      # when it was last used, or how often
-    uint32_t key_size  # with the flags
+    uint64_t clock     # upper half of the stamp
+    uint32_t used      # LRU time or LFU counter
+    uint32_t key_size  # length and flags
     uint32_t value_size
 
 cdef enum:
     HEAD_BYTES = 20
     KEY_MAX_BYTES = 0x1FFFFFFF
     EXPIRES = 0x20000000  # a deadline follows the value
-    FOREIGN = 0x40000000  # the stamp is another node's: its id follows
-    YOUNGER = 0x80000000  # than the frozen copy that is being read
-    PACKED = 0x80000000   # in value_size: the value is no string, but small, and stands here as it is told (`hypercache.values.Encoded`)
-    OBJECT = 0xFFFFFFFF   # as value_size: the value is a `Held`
-    LONG_VALUE_BYTES = 256 * 1024  # a longer string is such an object: it is handed on without being copied
-    BYTES_HEAD = 33  # what a bytes object has beside its content
-    BULKY_BYTES = 1 << 22  # freeing so much takes about a millisecond
-    BULKY_MAX_COUNT = 8  # while this many values wait to be freed in steps, a large string is freed at once
-    SHED_COUNT = 2000  # members of a collection that are freed at once
+    FOREIGN = 0x40000000  # another node made the stamp; its id follows
+    YOUNGER = 0x80000000  # written after the active snapshot started
+    PACKED = 0x80000000   # in value_size: the value is a small collection in its wire encoding (`hypercache.values.Encoded`)
+    OBJECT = 0xFFFFFFFF   # as value_size: the value is an `ObjectRef`
+    LONG_VALUE_BYTES = 256 * 1024  # longer strings are stored as objects, so they can be passed on without a copy
+    BYTES_HEAD = 33  # overhead of a bytes object
+    BULKY_BYTES = 1 << 22  # freeing this much takes about 1 ms
+    BULKY_MAX_COUNT = 8  # if this many values await lazy freeing, a large string is freed at once
+    SHED_COUNT = 2000  # collection members freed per step
 
 cdef extern from *:
     """
@@ -116,9 +125,8 @@ cdef extern from *:
     """
     #pragma GCC diagnostic push
     #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
-    /* Gives a bytes object that nobody else has another length, and returns it; NULL where there is no memory: then it is as it
-    was. A long
-       one is not copied for that. What it hashes to is forgotten: its content may change now. */
+    /* Resizes an unshared bytes object and returns it. If out of memory, returns NULL and leaves it unchanged. A large object is
+       not copied. Resets the cached hash, so the caller may change the content. */
     static PyObject *hc_resize(PyObject *text, Py_ssize_t size)
     {
         if (size != PyBytes_GET_SIZE(text))
@@ -136,20 +144,20 @@ cdef extern from *:
 
 
 cdef packed struct Held:
-    # A Python object, which the record owns, and what it took of memory when it was put there: it may have changed in place since.
+    # An owned reference to a Python object, and its memory use when it was stored. The object may have changed in place since.
     PyObject* value
     int64_t weight
 
 
 cdef inline Py_ssize_t cost_of(size_t size) noexcept nogil:
-    """Return what a piece of memory takes of the process: the allocator's rounding as a formula."""
+    """Return the memory that an allocation uses, including the allocator's overhead and rounding."""
     if size >= 131072:
         return <Py_ssize_t>((size + 16 + 4095) & ~<size_t>4095)
     return 32 if size <= 24 else <Py_ssize_t>((size + 23) & ~<size_t>15)
 
 
 cdef inline size_t room_for(size_t size) noexcept nogil:
-    """Return how much to ask for so that the whole of it may be used: what becomes a little longer can stay where it is."""
+    """Round a size up to what the allocator would provide anyway, so that a value can grow a little in place."""
     return cost_of(size) - (16 if size >= 131072 else 8)
 
 
@@ -184,7 +192,7 @@ cdef inline Held held_in(Record* record) noexcept nogil:
 
 
 cdef inline Py_ssize_t weight_of(Record* record) noexcept nogil:
-    """Return what a record takes of memory, with the object that it holds outside of itself."""
+    """Return a record's memory use, including the object that it refers to."""
     cdef Py_ssize_t weight = cost_of(size_of(record))
     if record.value_size == OBJECT:
         weight += held_in(record).weight
@@ -192,7 +200,7 @@ cdef inline Py_ssize_t weight_of(Record* record) noexcept nogil:
 
 
 cdef inline int64_t deadline_of(Record* record) noexcept nogil:
-    """Return when it expires, Unix milliseconds; 0 for never."""
+    """Return the expiry time in Unix milliseconds, or 0 for none."""
     cdef int64_t deadline = 0
     if record.key_size & EXPIRES:
         memcpy(&deadline, value_at(record) + value_size(record), 8)
@@ -207,7 +215,7 @@ cdef inline uint64_t origin_of(Record* record, uint64_t own) noexcept nogil:
 
 
 cdef inline void set_tail(Record* record, int64_t deadline, uint64_t origin) noexcept nogil:
-    """Write deadline and origin as the flags say."""
+    """Write the deadline and the origin if the record's flags call for them."""
     cdef char* tail = value_at(record) + value_size(record)
     if record.key_size & EXPIRES:
         memcpy(tail, &deadline, 8)
@@ -217,7 +225,7 @@ cdef inline void set_tail(Record* record, int64_t deadline, uint64_t origin) noe
 
 
 cdef inline object value_of(Record* record):
-    """Return the value as Python has it."""
+    """Return the value as a Python object."""
     if record.value_size == OBJECT:
         return <object>held_in(record).value
     if record.value_size & PACKED:
@@ -226,7 +234,7 @@ cdef inline object value_of(Record* record):
 
 
 cdef inline bint is_text(Record* record) noexcept:
-    """Say whether the value is a string."""
+    """Return whether the value is a string."""
     if record.value_size == OBJECT:
         return type(<object>held_in(record).value) is bytes
     return record.value_size < PACKED
@@ -241,7 +249,7 @@ cdef inline object stamp_from(uint64_t clock, uint64_t origin):
 
 
 cdef void release(Record* record, list bulky):
-    """Free a record, and let go of the object that it owns; a large one that nobody else has is added to ``bulky``, to be freed in steps."""
+    """Free a record and release its object. A large object with no other reference goes to `lazy_free` instead."""
     cdef Held held
     if record.value_size == OBJECT:
         held = held_in(record)
@@ -254,7 +262,7 @@ cdef void release(Record* record, list bulky):
 
 
 cdef int free_some(list bulky) except -1:
-    """Free a part of the last of some large objects."""
+    """Free part of the last object in a lazy-free list."""
     cdef PyObject* text
     cdef Py_ssize_t size
     value = bulky.pop()

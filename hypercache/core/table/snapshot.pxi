@@ -1,24 +1,35 @@
-# A copy of a table as of one moment, made while it is read: only what changes before it was read is kept for it.
+# Snapshot: an incremental, copy-on-write view of a table at one point in time, without fork().
+#
+# A cursor scans the index leaf by leaf while writes continue:
+#
+#            already read             cursor             not yet read
+#   [ leaf | leaf | leaf | leaf ]       ^       [ leaf | leaf | leaf | leaf ]
+#   writes need no extra work                   a replaced or removed record moves to `saved`;
+#                                               a new record gets `AFTER_SNAPSHOT`
+#
+# The scan returns the saved records, skips flagged records and clears their flag. Only records that change before they are read
+# cost extra memory. If the table is flushed, the scan continues in the detached tree. A table has at most one such snapshot
+# attached.
 
-# What it refers to must be there when it ends, though it ends with a cycle.
+# no_gc_clear: `__dealloc__` needs the table even if the snapshot is collected as part of a cycle.
 @cython.final
 @cython.no_gc_clear
 cdef class Frozen:
-    """The records of a table as they were.
+    """The records of a table at one point in time.
 
     Args:
         table: the table.
 
     Attributes:
-        count: how many there are.
+        count: number of records.
     """
 
     cdef Table table
-    # The records are still where the table has them while this is None.
+    # The detached index after a flush; None while the records are still in the table.
     cdef Tree tree
     cdef Position position
     cdef bint ended, lacks
-    # What was changed before it was read.
+    # Old versions of records that changed before they were read.
     cdef Record** kept
     cdef size_t kept_count, kept_room
     cdef readonly Py_ssize_t count
@@ -40,11 +51,11 @@ cdef class Frozen:
         self.table.copies -= 1
 
     def take(self, int limit=256):
-        """Return key, value, deadline and stamp of the next records, about so many; none at the end."""
+        """Return (key, value, deadline, stamp) of about `limit` more records; an empty list at the end."""
         return self.read(limit, NULL)
 
     cdef list read(self, int limit, Frames* frames):
-        """Return the next records, or write them as frames: then those alone are returned that have none."""
+        """Return the next records. With `frames`, encode them there and return only those that Python must encode."""
         cdef list rows = []
         cdef Node* root
         cdef Node* leaf
@@ -68,7 +79,7 @@ cdef class Frozen:
             if leaf == NULL:
                 self.let_go(True)
                 break
-            # There were leaves below it, some of them read: it was emptied since, and all in it is new.
+            # The cursor was below this node, so the node was emptied and refilled: all its records are new.
             later = is_above(&self.position, &before)
             entries = <uint64_t*>leaf.at
             for at in range(leaf.size):
@@ -82,11 +93,11 @@ cdef class Frozen:
             if not step_over(&self.position):
                 self.let_go(True)
         if self.lacks:
-            raise MemoryError("too little memory for a copy of what changes while it is read")
+            raise MemoryError("not enough memory to save the records that changed during a snapshot")
         return rows
 
     def records(self):
-        """Yield key, value and deadline of each, once."""
+        """Yield (key, value, deadline) of each remaining record."""
         rows = self.take()
         while rows:
             for key, value, deadline, _ in rows:
@@ -102,16 +113,16 @@ cdef class Frozen:
         return key_of(record), value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.table.own))
 
     cdef inline bint passed(self, uint32_t slot, uint64_t hashed) noexcept:
-        """Say whether a key's place was read already."""
+        """Return whether the cursor has passed a key's leaf."""
         return is_done(&self.position, slot, hashed)
 
     cdef void keep(self, Record* record) noexcept:
-        """Take over a record that the table has no more."""
+        """Take ownership of a record that was removed from the table."""
         cdef Record** kept
         if self.kept_count == self.kept_room:
             kept = <Record**>realloc(self.kept, 2 * (self.kept_room + 32) * sizeof(Record*))
             if kept == NULL:
-                # Too little memory for a copy: better none than one that lacks something.
+                # Out of memory: fail the snapshot rather than leave it incomplete.
                 self.lacks = True
                 release(record, None)
                 return
@@ -121,13 +132,13 @@ cdef class Frozen:
         self.kept_count += 1
 
     cdef void move_to(self, Tree tree):
-        """Go on in a tree that the table has let go of."""
+        """Continue in a tree that the table has detached."""
         if not self.ended:
             self.tree = tree
             tree.readers += 1
 
     cdef void keep_slot(self, Node* node, int depth, uint32_t slot) noexcept:
-        """Take over what is needed of a slot that the table gives up."""
+        """Take ownership of the unread records of a slot that the table is dropping."""
         cdef uint64_t* entries = <uint64_t*>node.at
         cdef uint32_t at, before
         cdef Record* record
@@ -149,7 +160,7 @@ cdef class Frozen:
                     self.keep(record)
 
     cdef void let_go(self, bint whole):
-        """Be done with the table."""
+        """Detach from the table. If the scan is not complete, the table must clear the remaining flags."""
         cdef Table table = self.table
         if self.ended:
             return
@@ -166,17 +177,17 @@ cdef class Frozen:
 
 
 class WholeCopy(list):
-    """What `Frozen` is, made at once, of key, value, deadline and stamp of each record."""
+    """Eager alternative to `Snapshot`: a list of (key, value, deadline, stamp)."""
 
     count = property(len)
 
     def take(self, limit=256):
-        """Return the next records; none at the end."""
+        """Return the next records; an empty list at the end."""
         rows = self[:limit]
         del self[:limit]
         return rows
 
     def records(self):
-        """Yield key, value and deadline of each, once."""
+        """Yield (key, value, deadline) of each remaining record."""
         while self:
             yield self.pop()[:3]

@@ -1,7 +1,21 @@
-# The table of one store's records; `hypercache.store.table` has the same in Python, and says what each operation means.
+# Record table: the keyspace of one store. `hypercache.store.table` is the reference implementation and documents each operation.
+#
+# - Lookup by key, and counts, digests and removal by slot.
+# - A hybrid logical clock for stamps, LRU and LFU data, and memory accounting.
+# - Flushes, snapshots and the freeing of large values are incremental; `release` does the background work.
+#
+#   Table
+#     root ------> index (index.pxi) ---> records (record.pxi)
+#     reader ----> the active `Snapshot`, if any (snapshot.pxi)
+#     flushed ---> detached trees that may still have live records (lazy_flush.pxi)
+#     garbage ---> detached trees waiting to be freed
+#     lazy_free -> large values waiting to be freed
+#
+#   Record.used, LRU:  | 0 | time of last access, in 64 ms ticks: 31 bits      |
+#   Record.used, LFU:  | 1 | minute of last access: 23 bits | counter: 8 bits  |
 
 cdef enum:
-    COUNTED = 0x80000000  # `Record.used` is a counter of uses and the minute of the last one, not the tick of the last use
+    COUNTED = 0x80000000  # `Record.used` has the LFU layout
     TICK_MASK = 0x7FFFFFFF
     MINUTE_MASK = 0x7FFFFF
     USES_FIRST = 5
@@ -10,21 +24,21 @@ cdef enum:
     SLOTS_COUNT = 16384
     SIFTED_COUNT = 512
     FLUSHED_MAX_COUNT = 4  # flushed trees that may wait for `release`; one more flush frees the oldest at once
-    AHEAD_COUNT = 8  # so many leaves on lies what is fetched
+    AHEAD_COUNT = 8  # prefetch distance
 
 
 @cython.final
 cdef class Memory:
-    """What the tables of a node take together, so that the bound on it can be held without asking them all.
+    """Memory use of all tables of a node, so that the limit can be checked without visiting each table.
 
     Attributes:
-        used: what their records take, in bytes.
-        beside: what else counts.
-        bound: how much all may be; 0 for no bound.
+        used: bytes used by records.
+        beside: other bytes that count towards the limit.
+        bound: the limit in bytes; 0 for none.
     """
 
     cdef public Py_ssize_t used, beside, bound
-    # What was used after the last write that left it over the bound, and up to where writes may go on without an eviction.
+    # Usage after the last write that left it over the limit, and the usage up to which writes need no eviction.
     cdef int64_t least, ahead
 
     def __cinit__(self):
@@ -34,12 +48,12 @@ cdef class Memory:
 @cython.final
 @cython.no_gc_clear
 cdef class Table:
-    """Records under their keys.
+    """Records by key.
 
     Args:
-        origin: the node's id, the lower half of each stamp that is made here.
-        rng: where its luck begins.
-        memory: what counts for all tables of a node; None for nothing.
+        origin: the node's id, the lower half of each stamp made here.
+        rng: seeds the table's random number generator.
+        memory: the node's shared memory counter, or None.
     """
 
     cdef Node root
@@ -50,31 +64,31 @@ cdef class Table:
     cdef uint32_t tick, minute
     cdef readonly uint32_t changes
     cdef int expiring_from
-    # The copy that is being read; it owns the table, not the other way round.
+    # The active snapshot. A borrowed reference: the snapshot owns the table.
     cdef PyObject* reader
-    # After a copy that was given up: from where on records may say that they are younger than it.
+    # After an aborted snapshot, records from this cursor on may still have `AFTER_SNAPSHOT` set.
     cdef bint marked
     cdef Position marks
-    # What a flush from elsewhere may have left something of; what is to be freed.
+    # Detached trees: those that may have survivors of a replicated flush, and those waiting to be freed.
     cdef list old, buried
-    # Large values that went, to be freed in steps.
+    # Large removed values, to be freed in steps.
     cdef list bulky
     # Whether `release` has freed records and is still returning their memory to the system.
     cdef bint is_shrinking
-    # Behind what the last eviction has weighed: its leaf, and the place in it.
+    # Clock hand of eviction: the leaf and bucket after the last sample.
     cdef Position hand
     cdef uint32_t hand_place
     cdef public object dirty, received, lapsed, owned
-    # Tells members of what `dirty` has (`telling.pxi`); None where nobody does.
+    # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
     cdef public Teller teller
     cdef object deleted
-    # Of those: asking Python for their count was a tenth of a write of a new key.
+    # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot
     # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
     cdef object missing
     cdef bytearray missing_slots
     cdef public bint alone, direct, guarded, logged, counts_uses
-    # How many frozen copies are being read: meanwhile nothing changes in place.
+    # Number of open snapshots. While there are any, objects must not be changed in place.
     cdef public int copies
     cdef public int64_t hits, misses, expired, evicted
     cdef public int policy, samples
@@ -111,7 +125,7 @@ cdef class Table:
     # Time and stamps
 
     def advance(self, int64_t now_ms):
-        """Set the time of what follows; stamps follow it and never go back."""
+        """Set the current time. The stamp clock follows it but never goes back."""
         self.now = now_ms
         self.tick = <uint32_t>(now_ms >> 6 & TICK_MASK)
         self.minute = <uint32_t>(now_ms // 60000 & MINUTE_MASK)
@@ -128,7 +142,7 @@ cdef class Table:
 
     @property
     def stamp(self):
-        """The latest stamp that was made or seen here."""
+        """The highest stamp made or observed here."""
         return stamp_from(self.clock, self.own)
 
     def observe(self, stamp):
@@ -138,7 +152,7 @@ cdef class Table:
             self.clock = clock
 
     def turn_back(self, stamp):
-        """Make later stamps go on from this one, though there were higher ones."""
+        """Reset the clock to this stamp, even if higher ones were made."""
         self.clock = stamp >> 64
 
     def next_stamp(self):
@@ -146,7 +160,7 @@ cdef class Table:
         self.clock += 1
         return stamp_from(self.clock, self.own)
 
-    # Figures
+    # Statistics
 
     @property
     def count(self):
@@ -154,12 +168,12 @@ cdef class Table:
 
     @property
     def volatile(self):
-        """How many records have a deadline."""
+        """Number of records with a deadline."""
         return self.root.expiring
 
     @property
     def soonest(self):
-        """No deadline is earlier."""
+        """Lower bound of all deadlines."""
         return self.root.due
 
     @property
@@ -168,35 +182,35 @@ cdef class Table:
 
     @property
     def settles(self):
-        """Whether a flush has left something that is yet to be brought back."""
+        """Whether survivors of a flush still have to be restored."""
         return bool(self.old)
 
-    # One record
+    # Single records
 
     def get(self, bytes key not None):
-        """Return a value, None where the key is not held."""
+        """Return a key's value, or None if it is absent."""
         cdef Record* record = self.find(key)
         return None if record == NULL else value_of(record)
 
     def record(self, bytes key not None):
-        """Return value, deadline and stamp, None where the key is not held."""
+        """Return (value, deadline, stamp), or None if the key is absent."""
         cdef Record* record = self.find(key)
         if record == NULL:
             return None
         return value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.own))
 
     def stamp_of(self, bytes key not None):
-        """Return a record's stamp, 0 where the key is not held."""
+        """Return a record's stamp, or 0 if the key is absent."""
         cdef Record* record = self.find(key)
         return 0 if record == NULL else stamp_from(record.clock, origin_of(record, self.own))
 
     def deadline(self, bytes key not None):
-        """Return a record's deadline (0: none), None where the key is not held."""
+        """Return a record's deadline (0 for none), or None if the key is absent."""
         cdef Record* record = self.find(key)
         return None if record == NULL else deadline_of(record)
 
     def size_of(self, bytes key not None):
-        """Return what a record takes of memory, in bytes, 0 where the key is not held."""
+        """Return a record's memory use in bytes, or 0 if the key is absent."""
         cdef Record* record = self.find(key)
         return 0 if record == NULL else weight_of(record) + 2 * sizeof(uint64_t)
 
@@ -235,10 +249,9 @@ cdef class Table:
         return new == 1
 
     def patch(self, bytes key not None, Py_ssize_t at, bytes piece not None):
-        """Write a piece into a long string where it lies, with zeros before it where it lies behind the end; return how long that
-        is then.
+        """Overwrite part of a large string in place, padding with zeros if needed. Return the new length.
 
-        It is -1 where the string is short, or somebody else has it, too: then nothing has changed. `put` has to follow.
+        The caller must then call `put`. Return -1 and change nothing if the string is stored inline or is shared.
         """
         cdef Record* record = self.find(key)
         cdef Held held
@@ -261,48 +274,48 @@ cdef class Table:
         return PyBytes_GET_SIZE(<object>held.value)
 
     def retime(self, bytes key not None, int64_t deadline, stamp):
-        """Give a record that is held another deadline, and the stamp of that change."""
+        """Set the deadline and stamp of an existing record."""
         cdef const char* at = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
         self.change_deadline(at, size, slot_of(at, size), hash_of(at, size), deadline, stamp >> 64, stamp & 0xFFFFFFFFFFFFFFFF)
 
     def delete(self, bytes key not None):
-        """Remove a record; return whether the key was held."""
+        """Remove a record. Return whether it existed."""
         cdef const char* at = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
         return self.remove(at, size, slot_of(at, size), hash_of(at, size))
 
-    # Use
+    # Access tracking
 
     def use(self, bytes key not None):
-        """Count a record as used."""
+        """Record an access to a key."""
         cdef Record* record = self.find(key)
         if record != NULL:
             self.count_use(record)
 
     def idle_ticks(self, bytes key not None):
-        """Return the time since a record was last used, in units of 64 ms."""
+        """Return the time since a key's last access, in units of 64 ms."""
         cdef Record* record = self.find(key)
         return 0 if record == NULL else self.idle(record)
 
     def frequency(self, bytes key not None):
-        """Return how often a record is used, 0 to 255, on a logarithmic scale."""
+        """Return a key's logarithmic LFU counter, 0 to 255."""
         cdef Record* record = self.find(key)
         return 0 if record == NULL else self.uses(record)
 
     def place_of(self, bytes key not None):
-        """Return the address of a record; 0 where the key is not held."""
+        """Return the address of a record, or 0 if the key is absent."""
         return <size_t>self.find(key)
 
     def set_use(self, bytes key not None, uint32_t idle_ticks, uint32_t frequency):
-        """Have a record be as one that was last used so long ago, or, where uses are counted, so often."""
+        """Set a record's idle time or, under LFU, its counter."""
         cdef Record* record = self.find(key)
         if record != NULL:
             record.used = COUNTED | self.minute << 8 | frequency if self.counts_uses else self.tick - idle_ticks & TICK_MASK
     # Slots
 
     def slots(self, bint sure=True):
-        """Return a byte for each slot: 1 where it holds records, or, where that need not be sure, a flush may have left some."""
+        """Return one byte per slot: 1 if it has records. Unless `sure`, also 1 if it may have survivors of a flush."""
         cdef bytearray flags = bytearray(SLOT_MASK + 1)
         cdef Tree tree
         if sure:
@@ -313,7 +326,7 @@ cdef class Table:
         return flags
 
     def count_in(self, uint32_t slot):
-        """Return how many records a slot holds."""
+        """Return the number of records in a slot."""
         cdef Node* node = self.slot_node(slot)
         return 0 if node == NULL else node.count
 
@@ -329,7 +342,7 @@ cdef class Table:
         return decoded(value) if collection is None else collection
 
     def count_among(self, owned):
-        """Return how many records the slots hold that have a 1 there."""
+        """Return the number of records in the slots flagged in `owned`."""
         cdef bytes flags = bytes(owned)
         cdef Node* group
         cdef Py_ssize_t slot
@@ -342,12 +355,12 @@ cdef class Table:
         return count
 
     def version(self, uint32_t slot):
-        """Return a number that is another one after each change of a slot."""
+        """Return a number that changes whenever the slot changes."""
         cdef Node* node = self.slot_node(slot)
         return 0 if node == NULL else node.version
 
     def keys(self, uint32_t slot, int64_t now_ms=0):
-        """Return the keys of a slot; with a time, those alone whose deadline has not passed by then."""
+        """Return the keys of a slot. With `now_ms`, omit those expired by then."""
         cdef uint32_t at
         cdef Records found = Records()
         cdef int64_t deadline
@@ -360,16 +373,16 @@ cdef class Table:
         return keys
 
     def scan(self, uint32_t slot, int64_t wanted, int64_t now_ms, bytes pattern not None):
-        """List keys of whole slots, from one on, until so many were looked at.
+        """List the keys of whole slots until enough keys have been examined.
 
         Args:
-            slot: the first.
-            wanted: how many.
-            now_ms: those whose deadline has passed by then are left out; 0 for none.
-            pattern: what those fit that are listed (`hypercache.resp.glob`), of `PATTERN_MAX_BYTES` at most.
+            slot: the first slot.
+            wanted: number of keys to examine.
+            now_ms: omit keys expired by this time; 0 to omit none.
+            pattern: a glob (`hypercache.resp.glob`) of at most `PATTERN_MAX_BYTES`.
 
         Returns:
-            The next slot, 0 at the end, and the keys.
+            The next slot (0 at the end) and the matching keys.
         """
         cdef Position position
         cdef Node* leaf
@@ -408,7 +421,7 @@ cdef class Table:
                 return (slot + 1) % SLOTS_COUNT if seen >= wanted else 0, found
 
     def stamps(self, uint32_t slot):
-        """Return xxh64 of each key of a slot, and its stamp."""
+        """Return (xxh64 of the key, stamp) for each record of a slot."""
         cdef uint32_t at
         cdef Records found = Records()
         cdef Record* record
@@ -422,9 +435,9 @@ cdef class Table:
         return summary
 
     def digest(self, uint32_t slot, int64_t now_ms):
-        """Return the sum of xxh64(stamp and key) over a slot's records, and from when until when it holds.
+        """Return the sum of xxh64(stamp + key) over a slot's records, and the start and end of the time in which it is valid.
 
-        Those whose deadline has passed at ``now_ms`` are left out; with 0 none are.
+        Records expired at ``now_ms`` are omitted; 0 omits none.
         """
         cdef uint32_t at
         cdef Records found = Records()
@@ -443,17 +456,17 @@ cdef class Table:
             total += self.digest_of(record)
         return total, since, until
 
-    # Chance
+    # Sampling
 
     def sample(self, int count, bint expiring=False, owned=None):
-        """Return keys by chance, each with about the same, as many as asked for where there are so many.
+        """Return up to `count` random keys, each about equally likely.
 
-        They lie beside each other: which keys share a slot is chance already.
+        The keys are neighbors in the index, which hashing has already randomized.
 
         Args:
-            count: how many are wanted.
-            expiring: whether only those with a deadline count.
-            owned: 1 for each slot whose keys may be drawn; None for all.
+            count: number of keys.
+            expiring: sample only keys with a deadline.
+            owned: 1 for each slot to sample from; None for all slots.
         """
         cdef Record* found[256]
         cdef int number = draw(self, found, min(count, 256), expiring, owned)
@@ -462,15 +475,15 @@ cdef class Table:
     # Expiry
 
     def expire(self, int limit, bint named):
-        """Remove records whose deadline has passed, slot by slot, from where the last call ended.
+        """Remove expired records, slot by slot, continuing from the previous call.
 
         Args:
-            limit: after how many that were removed, or ten times as many that were looked at, it ends.
-            named: whether they must be told.
+            limit: stop after removing this many records, or after examining 10 times as many.
+            named: whether to return the removed keys.
 
         Returns:
-            How many were looked at, how many were removed, and of each key and stamp, where they are wanted. Where nothing was
-            looked at, nothing is due.
+            The number examined, the number removed and, if `named`, (key, stamp) of each removed record. If none was examined, none
+            has expired.
         """
         cdef Expiry work = Expiry(self, limit, named)
         cdef Py_ssize_t used = 0
@@ -496,7 +509,7 @@ cdef class Table:
         return work.seen, work.removed, work.gone
 
     def due(self, int limit, owned=None):
-        """Return keys whose deadline has passed, of the slots that are ``owned``; they stay."""
+        """Return expired keys of the ``owned`` slots without removing them."""
         cdef Records found
         cdef list keys = []
         cdef Node* group
@@ -532,14 +545,14 @@ cdef class Table:
         self.root.due = soonest_below(&self.root, 0)
         return keys
 
-    # All of it
+    # The whole table
 
     def freeze(self):
-        """Return a copy of the records as of now, which is made while it is read."""
+        """Return a snapshot of the records."""
         while self.marked:
             unmark(self)
         if self.reader != NULL:
-            # One copy at a time is made so; a second one is rare, and made whole.
+            # Only one copy-on-write snapshot can be active. A second one is rare, so copy it eagerly.
             rows = [(key, *self.record(key)) for slot in range(SLOT_MASK + 1) for key in self.keys(slot)]
             return WholeCopy([(key, type_of(value).copy(value), deadline, stamp) for key, value, deadline, stamp in rows])
         return Frozen(self)
@@ -555,7 +568,7 @@ cdef class Table:
             self.limit_buried()
 
     def sift(self, floor):
-        """Remove all records whose stamp is not above ``floor``; the others come back slot by slot, when they are asked for."""
+        """Remove all records stamped at or below ``floor``. Newer records are restored lazily, slot by slot."""
         cdef Tree tree
         cdef uint64_t clock = floor >> 64
         cdef uint64_t origin = floor & 0xFFFFFFFFFFFFFFFF
@@ -573,7 +586,7 @@ cdef class Table:
                 self.limit_buried()
 
     def adopt(self, Table other not None):
-        """Take the records of another table in the place of one's own; whoever reads a copy of either goes on."""
+        """Replace this table's records with those of another table. Open snapshots of both stay valid."""
         cdef int which, slot
         cdef Node* group
         sift_all(other)
@@ -601,7 +614,7 @@ cdef class Table:
                     below(group, slot).version = self.changes
 
     def exchange(self, Table other not None):
-        """Exchange the records of two tables, with all that is known of them; whoever reads a copy of either goes on."""
+        """Swap the records of two tables, with their metadata. Open snapshots of both stay valid."""
         cdef int moved = (other.reader != NULL) - (self.reader != NULL)
         self.root, other.root = other.root, self.root
         self.taken, other.taken = other.taken, self.taken
@@ -634,7 +647,7 @@ cdef class Table:
         node = self.slot_node(slot)
         if node == NULL or not node.count:
             return
-        # A tree of its own, with this slot alone.
+        # A detached tree for this slot alone.
         tree = Tree()
         if not fork(&tree.root, 0, &used) or not fork(below(&tree.root, slot >> 7), 1, &used):
             free_below(&tree.root, 0, -1, &used, NOTHING_LEFT, None)
@@ -658,7 +671,7 @@ cdef class Table:
         self.buried.append(tree)
 
     def release(self, int limit):
-        """Free some of what was removed, or bring back some of what a flush left; False where there is nothing to do."""
+        """Do one step of background freeing or of restoring after a flush. Return False if there is nothing to do."""
         cdef Tree tree
         cdef Py_ssize_t used = 0
         if self.marked:
@@ -670,7 +683,7 @@ cdef class Table:
         while self.buried:
             tree = self.buried[len(self.buried) - 1]
             if tree.readers:
-                # Whoever reads it has it freed.
+                # The snapshot that reads the tree puts it back when it ends.
                 self.buried.pop()
                 continue
             free_below(&tree.root, 0, limit, &used, -BULKY_BYTES, self.bulky)
@@ -682,14 +695,14 @@ cdef class Table:
         if self.old:
             sift_some(self, limit)
             return True
-        # Pins belong to the process. After a flush they are this table's work; otherwise one goes per call.
+        # Pins are process-wide. After a flush this table frees all it can; otherwise it frees one per call.
         self.is_shrinking = hc_unpin() and self.is_shrinking
         return self.is_shrinking
 
-    # For the commands
+    # Used by the commands
 
     cdef inline bint has_rest(self) noexcept:
-        """Say whether `release` has anything to do."""
+        """Return whether `release` has work to do."""
         return self.marked or len(self.buried) > 0 or len(self.bulky) > 0 or len(self.old) > 0
 
     cdef inline void take(self, Py_ssize_t size) noexcept:
@@ -726,9 +739,9 @@ cdef class Table:
         uint32_t slot,
         uint64_t hashed,
     ) except -1:
-        """Set a record; return 1 where the key is new, else 0. Value and key must lie outside of the record that is replaced.
+        """Set a record. Return 1 if the key is new, otherwise 0.
 
-        ``kind`` is 0 for a string, else `PACKED` or `OBJECT`.
+        Key and value must not point into the record being replaced. ``kind`` is 0 for a string, `PACKED` or `OBJECT`.
         """
         cdef Path path
         cdef Py_ssize_t used = 0
@@ -807,7 +820,7 @@ cdef class Table:
         return 1 if entry == NULL else 0
 
     cdef inline int set(self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind) except -1:
-        """Write a value that is not long under a new stamp, and note that for who must hear of it."""
+        """Write an inline value with a new stamp and mark the key dirty."""
         self.clock += 1
         if not deadline and self.overwrite(key, value, kind, slot, hashed):
             return self.note_set(key, slot, False)
@@ -821,7 +834,7 @@ cdef class Table:
         return 0
 
     cdef inline bint overwrite(self, Argument* key, Argument* value, uint32_t kind, uint32_t slot, uint64_t hashed) noexcept:
-        """Write a value where one without a deadline lies that takes as much room: most writes are no more than that."""
+        """Fast path for most writes: overwrite in place if the record has no deadline and its allocation size stays the same."""
         cdef Node* node = &self.root
         cdef Node* leaf
         cdef uint64_t* entry
@@ -836,7 +849,7 @@ cdef class Table:
         if entry == NULL:
             return False
         record = record_in(entry[0])
-        # Flags would make the size another one.
+        # The first comparison also fails if any flag is set.
         if record.key_size != key.size or record.value_size == OBJECT or value.size >= PACKED:
             return False
         if value_size(record) != value.size and cost_of(size_of(record)) != cost_of(HEAD_BYTES + key.size + value.size):
@@ -850,7 +863,7 @@ cdef class Table:
         return True
 
     cdef bint remove(self, const char* key, size_t size, uint32_t slot, uint64_t hashed) except -1:
-        """Remove a record; say whether there was one."""
+        """Remove a record. Return whether it existed."""
         cdef Path path
         cdef Py_ssize_t used = 0
         cdef uint64_t* entry
@@ -869,7 +882,10 @@ cdef class Table:
         return True
 
     cdef inline void take_out(self, Path* path, uint32_t at, bint needed) noexcept:
-        """Take the record at a place of a path's leaf; ``needed`` says whether a copy that is being read has yet to get there."""
+        """Remove the record in a bucket of the path's leaf.
+
+        ``needed`` is true if the active snapshot has not read that leaf yet.
+        """
         cdef Node* leaf = path.nodes[path.last]
         cdef Record* record = record_in((<uint64_t*>leaf.at)[at])
         cdef Py_ssize_t used = 0
@@ -887,7 +903,7 @@ cdef class Table:
     cdef int change_deadline(
         self, const char* key, size_t size, uint32_t slot, uint64_t hashed, int64_t deadline, uint64_t clock, uint64_t origin
     ) except -1:
-        """Give a record that is held another deadline."""
+        """Set the deadline of an existing record."""
         cdef Path path
         cdef Py_ssize_t used = 0
         cdef uint64_t* entry = NULL
@@ -920,7 +936,7 @@ cdef class Table:
                 Py_INCREF(value_of(record))
             flags |= YOUNGER
         elif used:
-            # At its end, so that a long value stays where it is.
+            # The deadline is at the end, so realloc can usually leave a large value in place.
             record = <Record*>realloc(old, room_for(whole))
             if record == NULL:
                 raise MemoryError
@@ -952,13 +968,13 @@ cdef class Table:
         record.used = COUNTED | self.minute << 8 | uses
 
     cdef inline uint32_t uses(self, Record* record) noexcept:
-        """Return how often a record was used: one less for each minute since the last time."""
+        """Return a record's LFU counter, decayed by 1 per minute since the last access."""
         cdef uint32_t uses, minutes
         if not record.used & COUNTED:
             return USES_FIRST
         uses = record.used & USES_MAX
         minutes = self.minute - (record.used >> 8) & MINUTE_MASK
-        # The later half of the circle is the past: the wall clock went back.
+        # A difference in the upper half of the range is negative: the wall clock went back.
         if minutes > MINUTE_MASK >> 1:
             return uses
         return uses - minutes if uses > minutes else 0
@@ -981,10 +997,10 @@ cdef class Table:
     cdef bint has_expired(self, Record* record) noexcept:
         return record.key_size & EXPIRES != 0 and deadline_of(record) <= self.now
 
-    # Inside
+    # Internals
 
     cdef inline void let_record_go(self, Record* record, bint needed) noexcept:
-        """Free a record that was taken out, or keep it for the copy that is being read and has yet to get there."""
+        """Free a removed record, or give it to the active snapshot if that still needs it."""
         if needed and not record.key_size & YOUNGER:
             (<Frozen>self.reader).keep(record)
         else:
@@ -1033,7 +1049,7 @@ cdef class Table:
         return 0
 
     cdef Tree let_go(self):
-        """Return all records as a tree of their own; whoever reads a copy goes on there."""
+        """Detach the index and return it. The active snapshot continues in the detached tree."""
         cdef Tree tree = Tree()
         tree.root = self.root
         self.root = Node(NULL, NEVER, 0, 0, 0, 0)
