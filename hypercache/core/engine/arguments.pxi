@@ -1,10 +1,10 @@
 # Limits of the compiled engine, and parsers for command arguments.
 
-# Those that are no part of the above, but seen to here.
+# Commands that have no opcode but get special handling in the engine.
 ALONE = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
 
 cdef enum:
-    # With those that Python runs.
+    # Includes the commands that only Python implements.
     KNOWN_MAX_COUNT = 512
     NAME_MAX_BYTES = 23
     PLACES_COUNT = 1024
@@ -12,11 +12,11 @@ cdef enum:
     EVICTIONS_MAX_COUNT = 64
     EVICTIONS_LEAST_COUNT = 2
     RELEASED_COUNT = 64
-    # Of a full store, tombstones may take one in so many bytes (`hypercache.store.maintenance`).
+    # In a full store, tombstones may use 1 / TOMBSTONES_SHARE of the memory (`hypercache.store.maintenance`).
     TOMBSTONES_SHARE = 4
     AMENDED_VALUE_BYTES = 8192
 
-# Each length of a name as bits that no capital letter has.
+# Each name length, encoded in bit 5 of each byte, which no upper-case letter has.
 cdef uint64_t[NAME_MAX_BYTES + 1] SIZES
 for _size in range(NAME_MAX_BYTES + 1):
     SIZES[_size] = sum(0x20 << 8 * bit for bit in range(5) if _size >> bit & 1)
@@ -30,7 +30,7 @@ cdef extern from *:
     #include <stdio.h>
     #include <stdlib.h>
 
-    /* The sum of two numbers as Redis prints a long double; its length, or 0 where that is not for sure what Redis answers. */
+    /* Formats a sum as Redis formats a long double. Returns its length, or 0 if the result might differ from Redis'. */
     static int hc_add_floats(const char *a, const char *b, char *text, size_t room) {
     #if defined(__x86_64__)
         char *end;
@@ -45,7 +45,7 @@ cdef extern from *:
         if (n == 2 && text[0] == '-' && text[1] == '0') { text[0] = '0'; n = 1; }
         return n;
     #else
-        /* Its long double is another one. */
+        /* long double has a different format on this architecture. */
         (void)a, (void)b, (void)text, (void)room;
         return 0;
     #endif
@@ -55,7 +55,7 @@ cdef extern from *:
 
 
 cdef inline bint is_word(Argument* argument, const char* word, size_t size) noexcept nogil:
-    """Compare an option, in any letter case, with its name in capitals."""
+    """Compare an argument case-insensitively with an upper-case keyword."""
     cdef size_t at
     if argument.size != size:
         return False
@@ -66,7 +66,7 @@ cdef inline bint is_word(Argument* argument, const char* word, size_t size) noex
 
 
 cdef bint to_int64(const char* text, size_t size, int64_t* number) noexcept nogil:
-    """Read the one text that a 64-bit integer has; False for any other."""
+    """Parse a 64-bit integer in canonical form. Return False for any other input."""
     cdef uint64_t value = 0, most = <uint64_t>INT64_MOST
     cdef bint negative = size > 1 and text[0] == c"-"
     cdef size_t at = 1 if negative else 0
@@ -88,7 +88,7 @@ cdef enum:
 
 
 cdef size_t add_texts_as_floats(Argument* one, Argument* other, char* sum) noexcept nogil:
-    """Write the sum of two numbers as Redis prints it, and return how long that is; 0 where Python must say."""
+    """Write the sum of two numbers as Redis formats it. Return its length, or 0 to fall back to Python."""
     cdef char[FLOATS_ROOM_BYTES] first
     cdef char[FLOATS_ROOM_BYTES] second
     if not is_float(one.at, one.size) or not is_float(other.at, other.size):
@@ -100,7 +100,7 @@ cdef size_t add_texts_as_floats(Argument* one, Argument* other, char* sum) noexc
 
 
 cdef bint is_float(const char* text, size_t size) noexcept nogil:
-    """Say whether a text is a plain decimal number."""
+    """Return whether a string is a simple decimal number."""
     cdef size_t at
     if not 0 < size < 40:
         return False

@@ -1,7 +1,8 @@
-# Requests of clients, run on the table of the selected store.
+# Compiled request engine: parses a client's requests and runs them on the table of the selected store.
 #
-# A connection has an engine of each kind: this one, and `hypercache.resp.execution.engine.Engine`. What this one does not know, or what
-# anything but the table decides about, goes to the other in its place within the pipeline.
+# Each connection has this engine and a Python one (`hypercache.resp.execution.engine.Engine`). A request falls back to the Python
+# engine, in pipeline order, if it is not implemented here or depends on more than the table. Throughout the core, a function that
+# returns False to fall back has changed nothing.
 
 
 @cython.final
@@ -9,27 +10,27 @@ cdef class Engine:
     """Runs the requests of one connection.
 
     Args:
-        core: what the engines of the node share.
+        core: the state shared by the node's engines.
         session: the connection's state.
-        other: runs what this engine does not.
-        parser: reads what is unusual.
-        replies_max: how many bytes of replies one read may have before they must go out.
+        other: the Python engine.
+        parser: the Python parser, for unusual requests.
+        replies_max: bytes of replies after which the engine stops so that they can be sent.
 
     Attributes:
-        stalled, waiting, behind, in_pieces: as `hypercache.resp.execution.engine.Engine` has them.
+        stalled, waiting, behind, in_pieces: as in `hypercache.resp.execution.engine.Engine`.
     """
 
     cdef Core core
     cdef object session, other, parser, store, router
-    # 1 for each slot of the store whose commands run here; NULL where all do.
+    # 1 for each slot that this node serves; NULL if it serves all.
     cdef object owned
     cdef const uint8_t* owns
-    # What it depends on: while these are the same objects, so is that.
+    # The inputs of `owned`, which stays valid while these objects are the same.
     cdef object ring, view, handover, waiting
-    # The primary of each slot, where requests leave with those of others; None where nobody has asked. What is under way of them.
+    # The primary of each slot for batched forwarding (None until needed), and the batch in flight.
     cdef tuple primaries
     cdef PendingBatch pending
-    # What `Core.allowed_by` says of the client's user, and what keys may begin with; NULL where all commands may run.
+    # The user's mask from `SharedState.allowed_by` and allowed key prefixes. `allows` is NULL for an unrestricted user.
     cdef object rights, allowed
     cdef const uint8_t* allows
     cdef const char* prefixes[PREFIXES_MAX_COUNT]
@@ -37,23 +38,23 @@ cdef class Engine:
     cdef int prefixes_count
     cdef Reader reader
     cdef Table table
-    # The commands since MULTI; None where there was none, or Python has them.
+    # The commands queued since MULTI; None outside a transaction or if Python has them.
     cdef Queue queue
-    # What was read and not run: the rest of a request must come, or something must happen first.
+    # Input that has not run yet: an incomplete request, or requests that must wait.
     cdef char* held
     cdef size_t held_size, held_room
-    # A long argument that is yet to come whole is written where it stays; how much of it has come, with the end of its line.
+    # A large incomplete argument, received directly into its final object, and the bytes received so far, including CRLF.
     cdef bytes arriving
     cdef size_t arrived
-    # `relays`: it would be plain, and the router sends all commands on.
+    # `relays`: the session qualifies for the fast path, but the router forwards all commands (a proxy).
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
-    # Whether `run_through` has its pending batch leave.
+    # True while `run_and_flush` flushes the pending batch.
     cdef bint feeding
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
     cdef public bint in_pieces
-    # Long strings among the replies, each with how much of the others comes before it; None where there are none.
+    # Large strings in the replies, each with its offset in the reply buffer, or None.
     cdef list long_texts
     cdef size_t long_bytes
 
@@ -73,12 +74,12 @@ cdef class Engine:
 
     @property
     def stalled(self):
-        """Whether requests wait: for a pause to end, for replies, or for large ones to go out; `feed` with nothing tries again."""
+        """Whether requests wait for a pause to end, for replies, or for large replies to be sent. An empty `feed` retries."""
         return self.waits or (self.large and self.held_size > 0)
 
     @property
     def waiting(self):
-        """Whether those that wait do so for replies that come later."""
+        """Whether the stalled requests wait for deferred replies."""
         return self.waits and (self.pending is not None or self.other.waiting)
 
     @property
@@ -88,21 +89,21 @@ cdef class Engine:
 
     @property
     def behind(self):
-        """Whether something was read while requests waited."""
+        """Whether more input arrived while requests were stalled."""
         return self.waits and self.held_size > 0
 
     @property
     def buffered_bytes(self):
-        """How many bytes are held that were read and not run."""
+        """Number of bytes received but not yet run."""
         return self.held_size + self.arrived + self.reader.texts_bytes()
 
     def finish(self):
-        """Run nothing more but what waits for its replies already."""
+        """Accept no more requests; complete only those that already wait for replies."""
         self.finishing = True
         self.other.finish()
 
     def close(self):
-        """Let go of all that is held for the connection: it is gone."""
+        """Release all buffers after the connection has closed."""
         free(self.held)
         self.held = NULL
         self.held_size = self.held_room = 0
@@ -113,7 +114,7 @@ cdef class Engine:
         self.other.close()
 
     def note(self):
-        """Tell the session what was run here."""
+        """Copy the command count, the last command and its time to the session."""
         session = self.session
         if self.runs:
             session.commands += self.runs
@@ -123,10 +124,10 @@ cdef class Engine:
         session.last_ms = max(session.last_ms, self.last_ms)
 
     def feed(self, bytes data not None, int64_t now_ms):
-        """Run what was read; return all replies, joined, or long ones in pieces where these are taken."""
+        """Run received data. Return the replies as bytes or, with `in_pieces` and large strings, as a list of chunks."""
         cdef Output out = self.core.take_output()
         try:
-            # Whoever calls this may have changed the session.
+            # The caller may have changed the session.
             self.look_again()
             self.run_through(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
             if self.long_texts is None:
@@ -138,7 +139,7 @@ cdef class Engine:
             self.core.give_back(&out)
 
     cdef list pieces_of(self, Output* out):
-        """Return all replies, with each long string by itself."""
+        """Return the replies as a list in which each large string is a separate item."""
         cdef list pieces = []
         cdef size_t at = 0, end
         for end, text in self.long_texts:
@@ -152,7 +153,7 @@ cdef class Engine:
         return pieces
 
     cdef int run_through(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
-        """Run what was read, and have what waits for others leave; go on where that is answered at once."""
+        """Run received data and flush forwarded requests. Continue if their replies are available at once."""
         self.run(data, size, now_ms, out)
         while self.pending is not None:
             self.feeding = True
@@ -166,16 +167,16 @@ cdef class Engine:
         return 0
 
     cdef int run(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
-        """Run what was read, behind what waits."""
+        """Run buffered input, then the received data."""
         cdef size_t used
         self.last_ms = now_ms
         if self.listens:
-            # What was published before comes before the replies.
+            # Earlier pub/sub messages must precede the replies.
             self.core.fan_out.flush(self.session)
         if self.tracks:
-            # And that something has changed which was told to the client before.
+            # So must earlier invalidation messages.
             self.core.server.trackers.settle()
-        # A store that a log changes has its own time; nothing of it is looked at here.
+        # A Raft store gets its time from the log, and this function does not read its records.
         if (self.core.nothing if self.table.logged else self.table).now != now_ms:
             self.core.keyspace.advance(now_ms)
             if not self.table.direct:
@@ -207,7 +208,7 @@ cdef class Engine:
             data, size = self.held, self.held_size
         used = self.run_all(data, size, out)
         if used:
-            # They belong to the first request.
+            # The large arguments belonged to the first request.
             self.reader.texts = None
         if self.closing:
             self.held_size = 0
@@ -238,7 +239,7 @@ cdef class Engine:
         return 0
 
     cdef size_t arrive(self, const char* data, size_t size) except? 0xFFFFFFFF:
-        """Take more of a long argument; return how much of what was read is that."""
+        """Receive more of a large argument. Return the number of bytes consumed."""
         cdef size_t length = PyBytes_GET_SIZE(self.arriving)
         cdef size_t some = min(size, length + 2 - self.arrived)
         if self.arrived < length:
@@ -254,11 +255,11 @@ cdef class Engine:
         return some
 
     cdef inline bint must_stop(self) noexcept:
-        """Say whether nothing more may run in this read."""
+        """Return whether the engine must stop running requests for now."""
         return self.waits or self.closing or self.large
 
     cdef int hold(self, const char* data, size_t size) except -1:
-        """Keep what is not run yet."""
+        """Append data to the input buffer."""
         cdef size_t room
         cdef char* held
         if not size:
@@ -276,7 +277,7 @@ cdef class Engine:
         return 0
 
     cdef size_t run_all(self, const char* base, size_t size, Output* out) except? 0xFFFFFFFF:
-        """Run all whole requests; return where the first begins that was not run."""
+        """Run all complete requests. Return the offset of the first request that did not run."""
         cdef Request requests[BATCH_COUNT]
         cdef Reader reader = self.reader
         cdef list others = None
@@ -293,8 +294,8 @@ cdef class Engine:
                     continue
                 if others is None and self.sets_out(base, size, requests, at, found):
                     return reader.leave(self.pending.end_at)
-                # Behind one for another node all go that way: what is for others leaves together, and keeps its order with the
-                # rest.
+                # On a sharded store, once a request has fallen back the following ones do too, so that forwarded requests are
+                # batched and stay in order.
                 mine = self.runs_here(&requests[at]) and not (others and self.owns != NULL)
                 if mine and others:
                     self.hand_over(others, read, out)
@@ -312,7 +313,7 @@ cdef class Engine:
                     if begin_queue(self, &requests[at], out):
                         continue
                 elif mine and self.core.runs_scripts[requests[at].op] and not self.listens:
-                    # What a client tells itself comes before the reply; Python sees to that.
+                    # A subscriber's own messages must precede the reply, which only Python ensures.
                     played = play(self, &requests[at], found - at, out)
                     if played:
                         if self.must_stop():
@@ -361,7 +362,7 @@ cdef class Engine:
         return reader.begin
 
     cdef inline bint sets_out(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
-        """Make a pending batch of the requests from a place on, where they are for other nodes, a guard or a log, and may be one."""
+        """Try to start a pending batch with requests that are for other nodes, a reply barrier or a Raft log."""
         if self.table.direct:
             return self.owns != NULL and is_away(self, &requests[at]) and set_out(self, base, size, requests, at, found)
         if self.router is None:
@@ -371,23 +372,23 @@ cdef class Engine:
         return self.table.guarded and set_out(self, base, size, requests, at, found)
 
     cdef int run_odd(self, const char* base, size_t size, Output* out) except -2:
-        """Have a request read that is unusual; return WHOLE where that went well."""
+        """Parse an unusual request with the Python parser. Return PARSE_COMPLETE on success."""
         cdef Reader reader = self.reader
         cdef size_t begin = reader.begin
         cdef size_t length = size - begin
         cdef const char* end = NULL
         if reader.texts is not None and not begin:
-            # What comes before is not all there. An argument that is unusual is at fault, whatever that is.
+            # Earlier large arguments are not in the buffer. Any unusual argument is an error, so parse only that one.
             fault = self.parser.first(b"*1\r\n" + PyBytes_FromStringAndSize(base + reader.cursor, size - reader.cursor))[2]
             if fault is None:
                 return MORE
             self.refuse(fault, out)
             return ODD
         if not reader.missing:
-            # Its first line decides: what follows may be long.
+            # Pass only the first line, which is decisive: the rest may be large.
             end = <const char*>memchr(base + begin, c"\r" if base[begin] == c"*" else c"\n", length)
         if length >= 6 and not reader.missing and not memcmp(base + begin, b"PING\r\n", 6) and self.plain and self.table.direct and self.queue is None:
-            # What people type, and health checks send.
+            # Inline PING, as sent by people and health checks.
             if not self.core.paused and self.core.entries[PING] is not None and (self.allows == NULL or self.allows[PING] == 1):
                 reader.restart(begin + 6)
                 self.core.ran[self.core.ran_count] = self.last_op = PING
@@ -412,7 +413,7 @@ cdef class Engine:
         return WHOLE
 
     cdef int refuse(self, fault, Output* out) except -1:
-        """Answer bytes that are no request, and have the connection close."""
+        """Reply with a protocol error and close the connection."""
         self.take_replies(self.other.refuse(fault), out)
         return 0
 
@@ -422,7 +423,7 @@ cdef class Engine:
         return [self.reader.text_of(&arguments[at]) for at in range(request.count)]
 
     cdef int hand_over(self, list requests, size_t size, Output* out) except -1:
-        """Have the other engine run requests."""
+        """Run requests in the Python engine."""
         self.note()
         if self.queue is not None:
             tell_queue(self)
@@ -442,7 +443,7 @@ cdef class Engine:
         return 0
 
     cdef int add_text(self, bytes text, Output* out) except -1:
-        """Add a part of the replies; where it is long it is handed on without being copied."""
+        """Append reply data. A large string is passed on without a copy."""
         if PyBytes_GET_SIZE(text) <= LONG_VALUE_BYTES:
             return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         if self.long_texts is None:
@@ -452,7 +453,7 @@ cdef class Engine:
         return 0
 
     cdef int look_again(self) except -1:
-        """See what the other engine, or a command that it ran, has changed."""
+        """Reload the cached connection state after Python code has run."""
         session = self.session
         self.router = self.core.server.router
         self.authenticated = session.authenticated
@@ -478,7 +479,7 @@ cdef class Engine:
         return self.see_store()
 
     cdef int see_store(self) except -1:
-        """See which store is selected."""
+        """Reload the selected store."""
         self.store = self.session.store
         self.table = getattr(self.store, "table", self.core.nothing)
         if self.router is not None:
@@ -486,7 +487,7 @@ cdef class Engine:
         return 0
 
     cdef int see_rights(self, rights) except -1:
-        """Find out what the client's user may do."""
+        """Cache the permissions of the client's user."""
         cdef bytes prefix
         cdef int at
         self.rights = rights
@@ -495,7 +496,7 @@ cdef class Engine:
             return 0
         self.allowed = self.core.allowed_by(rights)
         self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
-        # They stay for as long as the rights do.
+        # The pointers stay valid while `rights` is referenced.
         self.prefixes_count = min(len(rights.prefixes), PREFIXES_MAX_COUNT)
         for at in range(self.prefixes_count):
             prefix = rights.prefixes[at]
@@ -504,7 +505,7 @@ cdef class Engine:
         return 0
 
     cdef inline int see_owned(self) except -1:
-        """Ask which slots' commands run here."""
+        """Reload the slots that this node serves."""
         self.view = self.ring.view
         self.primaries = None
         self.waiting = None if self.handover is None else self.handover.waiting
@@ -520,9 +521,9 @@ cdef class Engine:
         return 0
 
     cdef int read_batch(self, const char* base, size_t size, Request* requests, int* status) except -1:
-        """Read requests, and have what the first ones need be fetched; return how many they are. `fetch_ahead` is for the others."""
+        """Parse a batch of requests and prefetch for the first ones; `prefetch_ahead` does the rest. Return their number."""
         cdef Node* root = &self.table.root
-        # What a request changes before AUTH holds for the next.
+        # Before AUTH, each request may change the limits for the next one.
         cdef int at, found = 0, most = BATCH_COUNT if self.authenticated else 1
         while found < most:
             status[0] = self.reader.read(base, size, &requests[found])
@@ -539,14 +540,14 @@ cdef class Engine:
         return found
 
     cdef inline void fetch_ahead(self, Request* requests, int at, int count) noexcept:
-        """Have something be fetched for the requests behind the one that runs next."""
+        """Prefetch for requests later in the batch."""
         if at + PLACE_LEAD_COUNT < count:
             fetch_place(&self.table.root, requests[at + PLACE_LEAD_COUNT].slot, requests[at + PLACE_LEAD_COUNT].hashed)
         if at + RECORD_LEAD_COUNT < count:
             fetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
 
     cdef inline int identify(self, Request* request) except -1:
-        """Find out which command a request is, and where its first key lies."""
+        """Set a request's opcode and the slot and hash of its first key."""
         cdef Argument* arguments = &self.reader.arguments[request.first]
         cdef Argument* key
         cdef int place
@@ -562,7 +563,7 @@ cdef class Engine:
         return 0
 
     cdef int prepare_keys(self, Request* request, int first, int step, Request* keys) noexcept:
-        """Have a command's keys be fetched, from an argument on; return for how many, as if each had a request."""
+        """Describe each key of a command as a request of its own and prefetch its record. Return the number of keys."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int at = first, count = 0
         if request.count <= 1 + step:
@@ -580,7 +581,7 @@ cdef class Engine:
         return count
 
     cdef void fetch_for(self, Request* requests, int count) noexcept:
-        """Have all be fetched at once that some requests need."""
+        """Prefetch the records of several requests together."""
         cdef int at
         if count < 3:
             return
@@ -592,7 +593,7 @@ cdef class Engine:
             fetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
 
     cdef inline bint runs_here(self, Request* request) except -1:
-        """Say whether a command may run on this node's table, by what is known without looking for its keys."""
+        """Return whether a command may run on the local table, judging without a key lookup."""
         cdef Argument* arguments
         cdef uint32_t slot
         cdef int at
@@ -616,7 +617,7 @@ cdef class Engine:
             at = 3 if key_layout(request.op) == KEYS_PAIRS else 2
             while at < request.count:
                 slot = slot_of(arguments[at].at, arguments[at].size)
-                # In a Redis Cluster the keys of a command share a slot; those of MSETNX do in any.
+                # In Redis Cluster mode all keys must share a slot. The keys of MSETNX always must.
                 if (self.clustered or request.op == MSETNX) and slot != request.slot:
                     return False
                 if self.owns != NULL and not self.owns[slot]:
@@ -625,7 +626,7 @@ cdef class Engine:
         return True
 
     cdef inline bint has_right(self, Request* request) noexcept:
-        """Say whether the client's user may surely run a command."""
+        """Return True if the user is certainly allowed to run a command."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int at = 1, last = 1, step = 1
         if self.allows[request.op] != IF_PREFIXED:
@@ -647,7 +648,7 @@ cdef class Engine:
     # Commands
 
     cdef bint call(self, Request* request, Output* out) except -1:
-        """Have the command's own function run, which is Python's; False where somebody must look at it before, and nothing was done."""
+        """Call the command's Python function directly. Return False if it needs the full Python engine."""
         cdef Core core = self.core
         cdef int op = request.op
         cdef int64_t took, now, hits, misses
@@ -679,7 +680,7 @@ cdef class Engine:
             self.take_replies(self.other.answer_later(arguments, took), out)
             return True
         if core.blocks[op] and reply in _NOTHING and core.entries[op].blocks.seconds(arguments) is not None:
-            # It is tried again there, and waits.
+            # The Python engine retries the command and blocks.
             self.table.hits, self.table.misses = hits, misses
             return False
         core.note_one(op, took)
@@ -703,7 +704,7 @@ cdef class Engine:
         return True
 
     cdef bint execute(self, Request* request, Output* out) except -1:
-        """Run a command; False where the other engine must, and nothing has changed."""
+        """Run a compiled command. Return False, with nothing changed, to fall back to Python."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int op = request.op, count = request.count
         cdef Record* record
@@ -754,10 +755,10 @@ cdef class Engine:
             return run_on_packed(self, request, a, out)
         return read_string(self, request, a, out)
 
-    # What they are made of
+    # Helpers for commands
 
     cdef inline bint find(self, Request* request, Record** found) except -1:
-        """Find the live record of a command's first key, NULL where there is none; False where that is not for this engine."""
+        """Look up the first key and set `found` to its live record or NULL. Return False to fall back to Python."""
         cdef Table table = self.table
         cdef Argument* key = &self.reader.arguments[request.first + 1]
         cdef Record* record = table.find_in(request.slot, request.hashed, key.at, key.size)
@@ -773,11 +774,11 @@ cdef class Engine:
     cdef inline int set(
         self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind=0
     ) except -1:
-        """Write a value under a new stamp."""
+        """Write a value with a new stamp."""
         cdef Table table = self.table
         if value.size <= LONG_VALUE_BYTES:
             return table.set(key, value, deadline, slot, hashed, kind)
-        # `put` makes an object of it.
+        # `put` stores it as an object.
         table.clock += 1
         return table.note_set(key, slot, table.put(text_of(key), self.reader.text_of(value), deadline, stamp_from(table.clock, table.own)))
 
@@ -793,7 +794,7 @@ cdef class Engine:
         return add(out, b"$-1\r\n", 5)
 
     cdef inline bint answer_value(self, Record* record, Output* out) except -1:
-        """Answer a string, and count it as used; False where that is not for this engine."""
+        """Reply with a string value and record the access. Return False to fall back to Python."""
         if record == NULL:
             self.table.misses += 1
             self.answer_nil(out)
@@ -812,16 +813,16 @@ cdef class Engine:
         return True
 
     cdef inline bint has_room(self) except -1:
-        """Make room for a write; False where there is none, or somebody else must see to that."""
+        """Evict if needed before a write. Return False if memory is full or Python must decide."""
         cdef Memory memory = self.core.memory
         if self.table.limit or (memory.bound and memory.used + memory.beside > memory.bound):
             return self.make_room()
         return True
 
     cdef bint make_room(self) except -1:
-        """Make room as `has_room` says."""
+        """The slow path of `ensure_memory`."""
         if self.scripted:
-            # There was some when the script began; nothing of what it sees goes meanwhile.
+            # Memory was checked when the script began, and its keys must not be evicted while it runs.
             return True
         return self.make_some_room()
 
@@ -835,7 +836,7 @@ cdef class Engine:
                 return True
             for tries in range(1, EVICTIONS_MAX_COUNT + 1):
                 before, gone = memory.used, 0
-                # What went already, first.
+                # Free removed data before evicting live records.
                 if not (table.has_rest() and table.release(RELEASED_COUNT)) and not self.shed_tombstones():
                     gone = evict(table)
                     if not gone:
@@ -844,8 +845,8 @@ cdef class Engine:
                     memory.least, memory.ahead = INT64_MOST, 0
                     return True
                 if (tries >= EVICTIONS_LEAST_COUNT or gone > EVICTIONS_LEAST_COUNT) and memory.used <= memory.least:
-                    # The bound was lowered: no write waits for that. Each brings memory down, and `Keyspace.tend` does, too. A draw
-                    # from a large table takes so much that some writes need none.
+                    # The limit was lowered, and a write must not wait until it is met. Each write reduces usage, as does
+                    # `Keyspace.tend`. One sample of a large table frees enough that the next few writes need no eviction.
                     memory.least = memory.used
                     memory.ahead = memory.used + (before - memory.used) // 2 if gone > 2 * EVICTIONS_LEAST_COUNT else 0
                     return True
@@ -853,7 +854,7 @@ cdef class Engine:
         return self.core.keyspace.make_room(self.session.store)
 
     cdef inline bint shed_tombstones(self) except -1:
-        """Drop some of what is remembered of deleted keys, where that takes too much of the memory; False where it does not."""
+        """Drop some tombstones if they use too much memory. Return whether any were dropped."""
         cdef Table table = self.table
         cdef Py_ssize_t before
         cdef bint shed

@@ -1,9 +1,10 @@
-# Sockets, served without a step in Python for as long as nothing but requests and replies goes over them: of clients, and of links to
-# other nodes, whose frames `links.pxi` takes.
+# Compiled event loop: serves client and peer sockets without entering Python while they carry only requests and replies.
 #
-# They lie in an epoll of their own, which is one reader of the reactor (`hypercache.net.reactor.epoll`). Whatever else happens to a
-# connection (its end, replies that the kernel does not take, requests that wait) is seen to there, and until that is over its
-# sockets' events go there.
+# The sockets are in a separate epoll instance, which the reactor treats as one reader (`hypercache.net.reactor.epoll`). Python
+# handles everything else, such as disconnects, partial writes and stalled requests, and gets that socket's events until it is
+# resolved. `peers/receiver.pxi` processes peer frames.
+#
+# A round reads each ready socket once. An iteration is one call of `EventLoop.serve` and has one or more rounds.
 
 from cpython.exc cimport PyErr_SetFromErrno
 
@@ -42,29 +43,29 @@ cdef extern from "unistd.h" nogil:
     int close(int fd)
     long syscall(long number, ...)
 
-# The kernel's, on each machine: its seconds have 64 bits.
+# The kernel's timespec, whose seconds have 64 bits on every platform.
 cdef struct Pause:
     int64_t seconds
     int64_t nanoseconds
 
 cdef enum:
-    # epoll_wait with a time in nanoseconds, from Linux 5.11 on; the C library may be older than the kernel.
+    # epoll_wait with a timeout in nanoseconds (Linux 5.11+). Called by number because libc may be older than the kernel.
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
     TURN_NS = 1000000
-    # For what is due sooner a turn ends as soon as nothing is ready.
+    # If a timer is due sooner than this, the iteration ends as soon as no socket is ready.
     AWAITED_NS = 5000000
-    # A client that has its reply asks again soon: to wait for that here costs less than a turn of the reactor, whose own timers and
-    # sockets wait as long.
+    # A client usually sends its next request soon after a reply. Waiting for it here is cheaper than a reactor iteration, but
+    # delays the reactor's own timers and sockets by as much.
     PATIENCE_NS = 200000
     READ_BYTES = 32768
-    # Short reads of so many clients are gathered, so that the record of each is fetched while those before it are answered.
+    # Small reads of this many clients are batched, so that each record is prefetched while earlier requests run.
     READS_MAX_COUNT = 32
     GATHERED_BYTES = 8192
-    # Replies leave together, up to so much: a client that sleeps is woken by the first, which costs as much as fifteen SETs.
+    # Replies are sent together, up to this size: the first one wakes a sleeping client, which costs as much as 15 SETs.
     HELD_REPLIES_BYTES = 1 << 17
     PEER_READ_BYTES = 1 << 18
-    # Who sends so much at once is busy: others are served first, and between them.
+    # A client that sends this much at once is busy. Other clients are served before and between busy ones.
     BUSY_READ_BYTES = 8192
     BUSY_NS = 500000
 
@@ -76,7 +77,7 @@ cdef inline int64_t wall_ms() noexcept nogil:
 
 
 def seconds_by(int clock, double offset):
-    """Return the time of one of the system's clocks, moved by some seconds."""
+    """Return the time of a system clock plus an offset, in seconds."""
     cdef timespec now
     clock_gettime(clock, &now)
     return offset + (now.tv_sec + now.tv_nsec / 1e9)
@@ -89,7 +90,7 @@ cdef inline int64_t monotonic_ns() noexcept nogil:
 
 
 cdef struct Read:
-    # What a client has sent, and where the key lies that it seems to begin with.
+    # Data read from a client, with the slot and hash of what is probably its first key.
     int fd
     const char* at
     size_t size
@@ -102,22 +103,22 @@ cdef class Door
 
 @cython.final
 cdef class Line:
-    """A connection that is served here.
+    """A client connection served by the event loop.
 
     Args:
         engine: runs its requests.
-        protocol: sees to it where this cannot: `served(rest)` hears what could not be sent, `dataReceived(data)` what was read
-            and not run, `failed(error)` of a bug.
+        protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run, and
+            `failed(error)` gets unexpected exceptions.
     """
 
     cdef Engine engine
     cdef object protocol
-    # Of a busy client the number of its last read, among those of all busy ones; else 0.
+    # Sequence number of a busy client's last read; 0 if it is not busy.
     cdef int64_t busy
-    # Where it was served last.
+    # The event loop that served it last.
     cdef Door door
     cdef int fd
-    # Its replies that the door holds.
+    # Its replies in the event loop's buffer.
     cdef const char* held
     cdef size_t held_size
 
@@ -126,7 +127,7 @@ cdef class Line:
         self.protocol = protocol
 
     def push(self, bytes message not None):
-        """Send what the client has not asked for: `protocol.push(message)` hears of what could not be sent."""
+        """Send a push message. Anything that cannot be sent now goes to `protocol.push`."""
         self.release()
         if self.is_open():
             self.engine.core.sent += self.write(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
@@ -134,7 +135,7 @@ cdef class Line:
             self.protocol.push(message)
 
     cdef inline int release(self) except -1:
-        """Send the replies that the door holds; before anything else is done with the socket."""
+        """Send the buffered replies. Must precede any other use of the socket."""
         cdef size_t size = self.held_size
         if size:
             self.held_size = 0
@@ -142,7 +143,7 @@ cdef class Line:
         return 0
 
     cdef ssize_t write(self, const char* data, size_t size) except -1:
-        """Send something, and return how much the kernel has taken: the rest is the protocol's, and so is the connection then."""
+        """Send data and return the number of bytes sent. After a partial write, the protocol takes over the connection."""
         cdef ssize_t sent = max(<ssize_t>0, send(self.fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
         if <size_t>sent < size:
             self.door.lines[self.fd] = None
@@ -150,53 +151,53 @@ cdef class Line:
         return sent
 
     cdef inline bint is_open(self):
-        """Say whether the connection is served here now."""
+        """Return whether the event loop currently serves this connection."""
         return self.door is not None and self.door.lines[self.fd] is self
 
 
 @cython.final
 cdef class Door:
-    """Serves the sockets that are ready.
+    """Serves ready sockets.
 
     Args:
-        epoll: the descriptor of their epoll.
-        patience: the next request is waited for where the last two came within so many seconds.
-        longest: for how many seconds; 0 for as many.
+        epoll: the epoll descriptor of the sockets.
+        patience: wait for the next request if the last two came within this many seconds.
+        longest: the longest such wait in seconds; 0 to use `patience`.
 
     Attributes:
-        lively: whether requests follow one another so closely that the next one is waited for.
+        lively: whether requests arrive often enough to wait for the next one.
     """
 
     cdef int epoll
-    # By descriptor: those of clients, and those of other nodes.
+    # Client and peer connections, indexed by descriptor.
     cdef list lines, peers
-    # What was read and not run yet, whose that is, and how much of the buffer it takes.
+    # Reads that have not run yet, their connections, and the bytes that they use in the buffer.
     cdef char[GATHERED_BYTES + READ_BYTES] buffer
     cdef Read[READS_MAX_COUNT] reads
     cdef list readers
     cdef size_t gathered
-    # Replies that leave at the end of the round, whose they are, and how much of their buffer they take.
+    # Replies to send at the end of the round, their connections, and the bytes that they use in the buffer.
     cdef char[HELD_REPLIES_BYTES] replies
     cdef list answered
     cdef size_t held_size
     cdef char* peer_buffer
-    # Whether nothing but requests and replies went on in this turn.
+    # True while this iteration has needed only the fast path.
     cdef bint calm
-    # Whether sockets are being served.
+    # True during a round.
     cdef bint serving
     cdef int64_t busy_reads
-    # `end_ns`: of this turn.
+    # `end_ns`: when this iteration ends.
     cdef int64_t patience_ns, longest_ns, served_ns, end_ns
     cdef public bint lively
-    # By table that was changed in this turn, who has others hear of it; and when that was done last.
+    # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
     cdef int64_t told_ns
-    # What wakes a long wait for that, -1 where waits are short; for when it was set last.
+    # A timerfd that interrupts a long wait to flush changes (-1 if waits are short), and its last expiry time.
     cdef int timer
     cdef int64_t timer_ns
-    # What is to leave for other nodes once all that are ready were served; None where nothing is.
+    # The forward queue to flush at the end of the round, or None.
     cdef Post post
-    # Whether something waits for the end of this turn: nobody is waited for then.
+    # True if a callback waits for the end of this iteration; the loop then does not wait for requests.
     cdef bint awaited
 
     def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9, double longest=0):
@@ -204,7 +205,7 @@ cdef class Door:
         self.epoll, self.timer = epoll, -1
         if longest:
             self.timer = event.data.fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC)
-            # Told once, it need not be read.
+            # Edge-triggered, so the timer never has to be read.
             event.events = EPOLLIN | EPOLLET
             if self.timer < 0 or epoll_ctl(epoll, EPOLL_CTL_ADD, self.timer, &event):
                 PyErr_SetFromErrno(OSError)
@@ -221,14 +222,14 @@ cdef class Door:
             close(self.timer)
 
     def open(self, int fd, Line line):
-        """Serve a connection from now on."""
+        """Start serving a client connection."""
         while len(self.lines) <= fd:
             self.lines.append(None)
         self.lines[fd] = line
         line.door, line.fd = self, fd
 
     def open_peer(self, int fd, PeerLine line):
-        """Read a link to another node from now on."""
+        """Start reading a peer connection."""
         if self.peer_buffer == NULL:
             self.peer_buffer = <char*>malloc(PEER_READ_BYTES)
             if self.peer_buffer == NULL:
@@ -239,7 +240,7 @@ cdef class Door:
         line.fd = fd
 
     def close(self, int fd):
-        """Leave a connection's events to others."""
+        """Stop serving a connection; its events go to Python."""
         if fd < len(self.lines) and self.lines[fd] is not None:
             (<Line>self.lines[fd]).release()
             self.lines[fd] = None
@@ -248,23 +249,23 @@ cdef class Door:
             self.peers[fd] = None
 
     cpdef end_within(self, double seconds):
-        """Have this turn end in time for something that is due after so long."""
+        """End this iteration in time for a timer that is due in `seconds`."""
         if seconds * 1e9 < AWAITED_NS:
             self.awaited = True
         else:
             self.end_ns = min(self.end_ns, monotonic_ns() + <int64_t>(seconds * 1e9))
 
     cdef inline int mind_calls(self, Core core) except -1:
-        """Have a long turn end soon where Python has run a command: a plug-in's may have given the real reactor something to do."""
+        """Shorten the iteration if Python ran a command: a plug-in may have scheduled work on the reactor."""
         if core.has_called:
             core.has_called = False
             self.end_ns = min(self.end_ns, monotonic_ns() + TURN_NS)
         return 0
 
     def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
-        """Serve what is ready, and what comes within some seconds; return the events of all other sockets as soon as there are any.
+        """Serve sockets for up to `seconds`. Return early with the events that Python must handle, if there are any.
 
-        With ``waits`` it may be that nothing is ready yet.
+        With ``waits``, the first poll may block.
         """
         cdef epoll_event[EVENTS_COUNT] events
         cdef list others = None
@@ -281,10 +282,10 @@ cdef class Door:
             self.lively = now - self.served_ns < self.patience_ns
             self.served_ns = now
             if self.changed and now >= self.told_ns + TURN_NS:
-                # To tell of changes costs as much as many of them, so they gather for a millisecond.
+                # One flush costs as much as many changes, so changes are batched for 1 ms.
                 self.tell()
             end = min(self.end_ns, began + TURN_NS) if self.awaited else self.end_ns
-            # Others must have their turn: timers, what has just come for them, and what was put off for now.
+            # Return to the reactor for its timers, its socket events and deferred work.
             if others or not self.calm or now >= end:
                 break
             if self.changed and self.lively and not self.awaited:
@@ -310,9 +311,9 @@ cdef class Door:
             line.protocol.failed(error)
 
     cdef void have_told(self) noexcept:
-        """Be woken for telling, in case that no request comes when it is due.
+        """Arm the timer that flushes pending changes to replicas if no request arrives first.
 
-        To wait for no longer than that would have the kernel set its timer twice a request; this is once a millisecond.
+        A shorter epoll timeout would make the kernel set its timer twice per request; this sets it once per millisecond.
         """
         cdef itimerspec when
         cdef int64_t late_ns = self.told_ns + TURN_NS + TURN_NS // 2
@@ -323,7 +324,7 @@ cdef class Door:
             timerfd_settime(self.timer, TFD_TIMER_ABSTIME, &when, NULL)
 
     cdef int tell(self) except -1:
-        """Have others hear of what was changed; the turn ends where that is for Python."""
+        """Send pending changes to replicas. End the iteration if Python must handle any of them."""
         cdef Table table
         self.told_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
@@ -342,7 +343,7 @@ cdef class Door:
         return 0
 
     cdef list serve_round(self, epoll_event* events, int count):
-        """Read each socket once; return the events of those that this cannot serve, None for none."""
+        """Read each ready socket once. Return the events that Python must handle, or None."""
         cdef list others = None
         cdef int at, fd, busy = 0
         self.serving = True
@@ -373,7 +374,7 @@ cdef class Door:
         return others
 
     cdef int note_change(self, Table table, teller) except -1:
-        """Have ``teller.changed()`` called at the end of the turn, or now where this is none of the door's."""
+        """Call the observer's ``changed()`` at the next flush of changes, or at once if no round is running."""
         if self.serving:
             self.changed[table] = teller
         else:
@@ -381,7 +382,7 @@ cdef class Door:
         return 0
 
     cdef int end_round(self) except -1:
-        """Have what all sockets have made leave: for other nodes first, whose answers are waited for."""
+        """Send the round's output. Forwarded requests go first, because clients wait for their responses."""
         cdef Post post
         self.serving = False
         if self.post is not None:
@@ -394,7 +395,7 @@ cdef class Door:
         return self.send_replies()
 
     cdef inline int hold(self, Line line, Output* out) except -1:
-        """Keep a client's replies until others have theirs."""
+        """Buffer a client's replies so that they are sent together with those of other clients."""
         if self.held_size + out.size > HELD_REPLIES_BYTES or len(self.answered) >= READS_MAX_COUNT:
             self.send_replies()
         line.held, line.held_size = &self.replies[self.held_size], out.size
@@ -415,7 +416,7 @@ cdef class Door:
         return 0
 
     cdef int next(self, epoll_event* events, int64_t most_ns) noexcept:
-        """Return how many sockets are ready, or will be in a moment."""
+        """Poll for ready sockets, waiting briefly if requests are frequent. Return their number."""
         cdef Pause pause
         cdef int count
         if self.awaited or not self.lively or most_ns <= 0:
@@ -425,13 +426,13 @@ cdef class Door:
         with nogil:
             count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
         if count < 0:
-            # A signal has come, or the kernel is older.
+            # Interrupted by a signal, or the kernel lacks epoll_pwait2.
             self.lively = False
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
         return count
 
     cdef list serve_busy(self, epoll_event* events, int count, list others):
-        """Serve busy clients for a moment, who has waited longest first; return the others' events with those of whom this cannot serve."""
+        """Serve busy clients for up to `BUSY_NS`, longest waiting first. Return `others` plus the events left to Python."""
         cdef int at, next
         cdef int64_t end = monotonic_ns() + BUSY_NS
         while count:
@@ -451,12 +452,12 @@ cdef class Door:
         return others
 
     cdef inline int64_t busy_of(self, epoll_event* event):
-        """Return the number of a busy client's last read; 0 where others see to it by now."""
+        """Return the sequence number of a busy client's last read, or 0 if Python has taken over."""
         cdef object line = self.lines[event.data.fd]
         return 0 if line is None else (<Line>line).busy
 
     cdef bint read(self, int fd, Line line) except -1:
-        """Read what a client has sent, for `run_reads`; False where there is something else to see to."""
+        """Read from a client for `run_reads`. Return False on EOF or an error, which Python handles."""
         cdef Read* read = &self.reads[len(self.readers)]
         cdef char* at = &self.buffer[self.gathered]
         cdef ssize_t size = recv(fd, at, READ_BYTES, MSG_DONTWAIT)
@@ -478,7 +479,7 @@ cdef class Door:
         return True
 
     cdef int run_reads(self) except -1:
-        """Run what clients have sent, and send the replies."""
+        """Run the batched reads and queue their replies."""
         cdef int at, count = len(self.readers)
         cdef Read* reads = self.reads
         cdef Line line
@@ -492,7 +493,7 @@ cdef class Door:
                 line.engine.core.received += reads[at].size
                 self.run(reads[at].fd, line, reads[at].at, reads[at].size)
                 continue
-            # What another client has sent has ended it, or changed what it may do.
+            # Another client's command has closed this connection or changed its permissions.
             self.calm = False
             try:
                 line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
@@ -503,7 +504,7 @@ cdef class Door:
         return 0
 
     cdef bint serve_peer(self, int fd, PeerLine line) except -1:
-        """See to what another node has sent; False where there is something else to see to."""
+        """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
         cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
         if size <= 0:
             return False
@@ -522,7 +523,7 @@ cdef class Door:
         return True
 
     cdef int run(self, int fd, Line line, const char* data, size_t size) except -1:
-        """Run what was read, and what waits, and send the replies."""
+        """Run a client's buffered and new input, and send or buffer the replies."""
         cdef Engine engine = line.engine
         cdef PendingBatch pending
         cdef ssize_t sent = 0
@@ -542,7 +543,7 @@ cdef class Door:
                 self.calm = False
                 line.protocol.served(engine.pieces_of(&out))
                 return 0
-            # What the client was told meanwhile may wait for room: the replies are behind that.
+            # A push message may have blocked meanwhile, and the replies must follow it.
             if out.size and self.lines[fd] is line:
                 if self.serving and out.size <= READ_BYTES and not engine.must_stop():
                     self.hold(line, &out)
@@ -556,7 +557,7 @@ cdef class Door:
                 line.protocol.served(PyBytes_FromStringAndSize(out.at + sent, out.size - sent))
                 return 0
             if pending is not None:
-                # Its end is seen to here, too.
+                # The batch resumes this connection when it completes.
                 pending.door, pending.line, pending.fd = self, line, fd
             if engine.table.dirty or engine.table.lapsed:
                 self.note_change(engine.table, line.protocol)

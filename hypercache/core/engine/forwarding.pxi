@@ -1,11 +1,13 @@
-# Requests whose keys other nodes have: those of one turn for one node, of all connections, leave in one message and come back in
-# one.
+# Batched forwarding: all requests of one round for the same node, from all connections, share one message and one response.
 #
-# It is done so with commands on one key each, of clients of whom nothing more is to be known
-# (`hypercache.routing.router.Router.passes_on`). All others go the way of `hypercache.routing.forwarding`, and so does whatever is
-# no plain reply. A proxy does the same with all commands on one key, and has GETs wait for others of their key as
-# `hypercache.proxy.batches` does. What is said there of order holds here, too: a connection has one pending batch at a time, and what one node is to
-# do of it travels in one message.
+# This applies to single-key commands of sessions without special state (`hypercache.routing.router.Router.passes_on`). Other
+# commands, and error replies, go through `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way and
+# coalesces GETs of the same key, as `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending
+# batch at a time, and its commands for one node travel in one message.
+#
+#                                  NodeBatch (node 2)   NodeBatch (node 3)
+#   PendingBatch (connection A)    ForwardedBatch       ForwardedBatch       + commands run locally
+#   PendingBatch (connection B)    ForwardedBatch
 
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
 
@@ -13,54 +15,54 @@ cdef size_t SHORT_BUNDLE_BYTES = FORWARD_BATCH_BYTES, UNDER_WAY_BYTES = FORWARD_
 cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
 
 cdef enum:
-    # So much leaves at once: a node has room for the replies to about as many in one message.
+    # Flush at this size: a node can fit the replies to about this many commands in one message.
     POST_COUNT = 1024
     POST_BYTES = 1 << 18
     PENDING_BATCH_BYTES = 1 << 20
-    # Nobody joins the GETs of a longer pipeline: to keep their keys costs as much as a node takes to answer them.
+    # GETs of a longer pipeline are not coalesced: tracking their keys costs as much as answering them on a node.
     JOINED_MAX_COUNT = 8
 
 
 cdef struct Stop:
-    int forwarded_batch  # which of a pending batch's forwarded batches has the reply; -1 for what ran here
+    int forwarded_batch  # index of the forwarded batch that has the reply; -1 if the command ran locally
     int op
-    # Of what ran here: where its reply ends among the own ones, and how many long strings there are up to there.
+    # For a local command: the end of its reply in `PendingBatch.own`, and the number of large strings up to there.
     size_t own_end
     int long_count
 
 
 @cython.final
 cdef class Post:
-    """What is to leave for other nodes.
+    """Requests waiting to be forwarded to other nodes.
 
     Args:
-        other: sees to the bundles that need more than to be sent and answered (`hypercache.routing.bundles.Bundles`).
-        forwarding: counts what is under way.
-        timeout: how long a command may take, in seconds.
-        reads: the reads that a proxy has under way (`hypercache.proxy.batches.Batches`); None at a node.
+        other: the Python fallback for batches that need more than a send and a response (`hypercache.routing.bundles.Bundles`).
+        forwarding: counts the requests in flight.
+        timeout: the command timeout in seconds.
+        reads: a proxy's reads in flight (`hypercache.proxy.batches.Batches`); None on a node.
 
     Attributes:
-        lines: by node, the link that the last bundle went over.
+        lines: the connection last used for each node.
     """
 
     cdef object other, forwarding, reads
     cdef double timeout
     cdef public dict lines
     cdef dict troubles
-    # What GETs may join, and for which store, level and protocol that was asked last.
+    # Cache of the in-flight reads that GETs may join, with the store, consistency level and RESP version it is for.
     cdef object lane, lane_store, lane_level
     cdef bint lane_resp3
-    # The log that has admitted a plain SET since the last flush; None for none.
+    # The Raft log that has admitted a simple SET since the last flush, or None.
     cdef object admitting
     cdef dict bundles
-    # What guards and logs are to hear of (`gates.pxi`).
+    # Batches to submit to reply barriers and Raft logs (`reply_barrier.pxi`).
     cdef list gated
-    # How many commands there are, and how long they are.
+    # Number and total size of the queued commands.
     cdef int count
     cdef size_t size
-    # Somebody puts something in.
+    # Non-zero while a caller is adding commands.
     cdef int busy
-    # A door sends all that its round makes; it is doing so.
+    # The event loop will flush at the end of its round; it is flushing now.
     cdef bint at_door, ends_round
 
     def __cinit__(self, other, forwarding, double timeout, reads=None):
@@ -77,7 +79,7 @@ cdef class Post:
         return <Bundle>bundle
 
     cdef object lane_for(self, Engine engine):
-        """Return the reads that a client's GETs may join, by their keys; None where none may."""
+        """Return the in-flight reads that a client's GETs may join, by key, or None."""
         level = engine.store.level
         if engine.store is not self.lane_store or level is not self.lane_level or engine.resp3 != self.lane_resp3:
             self.lane = self.reads.lane_for(engine.store, 3 if engine.resp3 else 2)
@@ -85,9 +87,9 @@ cdef class Post:
         return self.lane
 
     cdef bint send(self, Bundle bundle) except -1:
-        """Send a bundle that is short, to a node that answers; False where that is for Python, and nothing was done.
+        """Send a small batch to a healthy node. Return False, with nothing done, to fall back to Python.
 
-        It leaves now, or with the changes that Python tells that node at the end of this turn.
+        The batch is sent now, or with the changes that Python replicates to that node at the end of this iteration.
         """
         cdef Sender line = self.lines.get(bundle.node)
         cdef size_t size = bundle.out.size, waiting, waiting_bytes
@@ -117,7 +119,7 @@ cdef class Post:
         return True
 
     cdef int hand_in(self) except -1:
-        """Have guards and logs hear of all batches that are whole; no connection goes on meanwhile."""
+        """Submit all complete batches to their barriers and logs. No connection resumes meanwhile."""
         self.busy += 1
         self.admitting = None
         try:
@@ -127,7 +129,7 @@ cdef class Post:
         return 0
 
     cdef int flush(self) except -1:
-        """Send all there is, unless somebody puts something in: who does that sends it."""
+        """Send everything, unless a caller is still adding commands; that caller flushes later."""
         cdef dict bundles
         cdef GatedBatch batch
         while (self.bundles or self.gated) and not (self.busy or self.at_door):
@@ -150,16 +152,16 @@ cdef class Post:
 
 @cython.final
 cdef class Bundle:
-    """Commands of several connections that one node is sent in one message. It is the sink of the answer.
+    """Commands of several connections that go to one node in one message. Also the sink for the response.
 
     Attributes:
-        node: its id.
-        store: the store that they are for.
-        resp: the version of the protocol that the replies are to have.
-        count: how many commands they are.
-        writes: whether there are any among them that write.
-        written: the keys that they write, where this is a proxy.
-        deadline: when nothing of it is tried again any more, by the reactor's clock.
+        node: the node's id.
+        store: the store's name.
+        resp: the RESP version of the replies.
+        count: number of commands.
+        writes: whether any command writes.
+        written: the keys written; only on a proxy.
+        deadline: the reactor time after which nothing is retried.
     """
 
     cdef Post post
@@ -185,21 +187,21 @@ cdef class Bundle:
 
     @property
     def commands(self):
-        """The commands, encoded."""
+        """The encoded commands."""
         return PyBytes_FromStringAndSize(self.out.at, self.out.size)
 
     @property
     def size(self):
-        """How long they are, in bytes."""
+        """Size of the encoded commands in bytes."""
         return self.out.size
 
     @property
     def session(self):
-        """That of one of the clients."""
+        """The session of one of the clients."""
         return (<ForwardedBatch>self.forwarded_batches[0]).pending.engine.session
 
     def __call__(self, number, answer):
-        """Take the replies, the message that has them, or what came in its place."""
+        """Handle the response: raw replies, a message with replies, or a failure."""
         forwarding = self.post.forwarding
         if self.out.size > SHORT_BUNDLE_BYTES:
             forwarding.count(-self.count, -self.size)
@@ -216,10 +218,10 @@ cdef class Bundle:
         self.take(replies)
 
     cdef int take(self, bytes replies) except -1:
-        """Give replies to who waits for them.
+        """Distribute replies to the forwarded batches.
 
-        Python looks at those of a forwarded batch where there is an error among them, or not one for each command; None is in their
-        place where the bytes are no replies.
+        Python handles a batch that has an error reply or too few replies. It gets None instead of the replies if they are
+        malformed.
         """
         cdef ForwardedBatch forwarded_batch
         cdef const char* at = PyBytes_AS_STRING(replies)
@@ -257,7 +259,7 @@ cdef class Bundle:
         return 0
 
     def untaken(self):
-        """Return all forwarded batches: there are no replies."""
+        """Detach and return all forwarded batches, because no replies arrived."""
         cdef ForwardedBatch each
         forwarded_batches, self.forwarded_batches = self.forwarded_batches, None
         cdef list joined = []
@@ -268,47 +270,47 @@ cdef class Bundle:
 
 @cython.final
 cdef class ForwardedBatch:
-    """What one node is to do of one connection's pending batch, in order.
+    """The commands of one connection's pending batch that go to one node, in order.
 
     Attributes:
-        count: how many commands.
-        joins: it is a GET that waits for the reply to another one of its key.
+        count: number of commands.
+        joins: whether this is a GET that waits for the reply to another GET of the same key.
     """
 
     cdef PendingBatch pending
     cdef Bundle bundle
     cdef readonly int count
     cdef readonly bint joins
-    # Of GETs that others may join: their keys, where they are found by these, and the number of the run. Who has joined them, each with
-    # the place of the GET; None for nobody.
+    # For GETs that others may join: their keys, the dict that indexes them, and the batch's sequence number. `joined` has (index of
+    # the GET, waiting batch) pairs, or is None.
     cdef list keys, joined
     cdef dict lane
     cdef int64_t number
-    # The command of one that joins.
+    # The encoded command, if `joins`.
     cdef bytes command
-    cdef size_t first, last  # where they stand in the bundle
+    cdef size_t first, last  # range of the commands in the node batch
     cdef bytes replies
-    cdef size_t begin, end   # where their replies stand
+    cdef size_t begin, end   # range of their replies
 
     @property
     def commands(self):
-        """The commands, encoded."""
+        """The encoded commands."""
         if self.joins:
             return self.command
         return PyBytes_FromStringAndSize(self.bundle.out.at + self.first, self.last - self.first)
 
     @property
     def session(self):
-        """That of the client."""
+        """The client's session."""
         return self.pending.engine.session
 
     @property
     def call(self):
-        """Runs a command here, for the client."""
+        """Function that runs a command locally for the client."""
         return self.pending.engine.other.call_here
 
     def answer(self, bytes replies not None):
-        """Take the replies, joined, from who has looked at them."""
+        """Complete the batch with concatenated replies that Python has processed."""
         self.settle(replies, 0, PyBytes_GET_SIZE(replies))
         self.bundle.post.flush()
 
@@ -320,11 +322,11 @@ cdef class ForwardedBatch:
         return 0
 
     cdef list close(self):
-        """Let nobody join it any more; return who has."""
+        """Stop accepting coalesced GETs. Return those that have joined."""
         if self.keys is None:
             return None
         for key in self.keys:
-            # One that another run has opened meanwhile is closed with it: that costs a request, and nothing else.
+            # This may also remove a newer batch's entry, which only costs an extra request.
             self.lane.pop(key, None)
         joined, self.joined, self.keys = self.joined, None, None
         if joined:
@@ -333,7 +335,7 @@ cdef class ForwardedBatch:
 
 
 cdef int settle_joined(list joined, bytes replies, size_t begin, size_t end, bint sound, list left) except -1:
-    """Give the replies to GETs, which stand between two places, to those who wait for them; see `Bundle.take`."""
+    """Give the GET replies in a range to the coalesced GETs that wait for them; see `NodeBatch.distribute`."""
     cdef const char* at = PyBytes_AS_STRING(replies)
     cdef list ends = [begin]
     cdef ForwardedBatch waiting
@@ -355,22 +357,22 @@ cdef int settle_joined(list joined, bytes replies, size_t begin, size_t end, bin
 
 @cython.final
 cdef class PendingBatch:
-    """Commands of one connection, side by side at the nodes that have their keys."""
+    """Commands of one connection that run in parallel on the nodes that own their keys."""
 
     cdef Engine engine
     cdef list forwarded_batches
     cdef Stop* stops
     cdef int count, room, missing
-    # Where the first request stands behind them.
+    # Input offset of the first request after this batch.
     cdef size_t end_at
     cdef bint writes
-    # The replies to what ran here, and the long strings among them as `Engine` has those.
+    # Replies of the commands that ran locally, and their large strings in the format that `Engine` uses.
     cdef Output own
     cdef list long_texts
-    # Reads that a log has let run; None where there are none.
+    # Reads that the Raft log has cleared to run, or None.
     cdef GatedBatch reads
     cdef int64_t since_ns
-    # Who goes on with the connection; None where that is not compiled code.
+    # The event loop that resumes the connection; None if Python does.
     cdef Door door
     cdef Line line
     cdef int fd
@@ -395,7 +397,7 @@ cdef class PendingBatch:
         return 0
 
     cdef bint is_last(self):
-        """Say whether nothing stands behind its forwarded batches: what ran here may have had other connections go on."""
+        """Return whether its commands are still last in their node batches. A local command may have resumed other connections."""
         cdef ForwardedBatch forwarded_batch
         for forwarded_batch in self.forwarded_batches:
             if forwarded_batch.last != forwarded_batch.bundle.out.size:
@@ -403,21 +405,21 @@ cdef class PendingBatch:
         return True
 
     cdef int begin(self) except -1:
-        """Have the connection wait for it."""
+        """Stall the connection until the batch completes."""
         self.since_ns = monotonic_ns()
         self.engine.pending = self
         self.engine.waits = True
         return 0
 
     cdef int end(self) except -1:
-        """Have the connection go on: all replies are there."""
+        """Resume the connection: all replies have arrived."""
         cdef Engine engine = self.engine
         if engine.pending is not self:
-            # The connection is gone.
+            # The connection has closed.
             self.forwarded_batches = None
             return 0
         if engine.feeding:
-            # It goes on by itself, behind the replies that it has made.
+            # `run_and_flush` resumes it, after the replies that it already has.
             return 0
         if self.door is not None and not engine.finishing and self.door.lines[self.fd] is self.line:
             self.door.run(self.fd, self.line, NULL, 0)
@@ -427,7 +429,7 @@ cdef class PendingBatch:
 
 
 cdef bint set_out(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
-    """Have the requests from a place on run where their keys are, and those that follow; False where that is for Python, and nothing was done."""
+    """Start a pending batch with these requests and those that follow. Return False, with nothing done, to fall back to Python."""
     cdef Reader reader = engine.reader
     cdef PendingBatch pending
     cdef GatedBatch gated = None
@@ -469,13 +471,13 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     pending = PendingBatch(engine)
     pending.writes = writes
     post.busy += 1
-    # Those of what ran before.
+    # The saved large strings belong to earlier replies.
     engine.long_texts = None
     try:
         while at < found:
             for place in range(at, found):
                 if requests[place].end - begin > PENDING_BATCH_BYTES:
-                    # The rest is for the next pending batch.
+                    # The rest goes into the next pending batch.
                     found = place
                     status = MORE
                     break
@@ -499,7 +501,8 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
                     or (engine.core.writes[requests[place].op] and not writes)
                     or (are_gets and requests[place].op != GET)
                 ):
-                    # Behind a write may wait what reads: it leaves by itself. So do GETs that others may join.
+                    # Keep writes out of a read batch, where they could delay the reads. Keep other commands out of a batch of GETs
+                    # that can be joined.
                     found = place
                     break
     finally:
@@ -516,7 +519,7 @@ cdef inline bytes sole_key(Engine engine, Request* request):
 
 
 cdef PendingBatch joined_reads(Engine engine, Post post, dict reads, Request* requests, int at, int found):
-    """Have GETs wait for others that are under way, where all of them may; None where they may not (`hypercache.proxy.batches`)."""
+    """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.batches`)."""
     cdef PendingBatch pending
     cdef ForwardedBatch other, waiting
     cdef int64_t seen = engine.session.seen
@@ -548,7 +551,7 @@ cdef PendingBatch joined_reads(Engine engine, Post post, dict reads, Request* re
 
 
 cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, Request* requests, int count) except -1:
-    """Let others join GETs that were put into bundles."""
+    """Register queued GETs so that later GETs can join them."""
     cdef ForwardedBatch forwarded_batch
     cdef int at, first = pending.count - count
     cdef int64_t number = post.reads.number + 1
@@ -566,7 +569,7 @@ cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, 
 
 
 cdef inline bint is_away(Engine engine, Request* request) noexcept:
-    """Say whether a command that is known has its key at another node; of others nobody knows a slot."""
+    """Return whether a known command's key is on another node. An unknown command has no slot."""
     return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
 
 
@@ -575,7 +578,7 @@ cdef inline bint is_own(Engine engine, Request* request) noexcept:
 
 
 cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
-    """Say whether a command is on one key and nothing else, answers at once, and may surely be run by its client."""
+    """Return whether a command has exactly one key, does not block, and is certainly permitted."""
     cdef Core core = engine.core
     cdef int op = request.op
     if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.texts is not None:
@@ -592,7 +595,7 @@ cdef inline bint is_passed_on(Engine engine, Request* request) except -1:
 
 
 cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
-    """Put commands for other nodes into their bundles; return whether there are some for this one."""
+    """Add remote commands to their node batches. Return whether any command is local."""
     cdef Engine engine = pending.engine
     cdef ForwardedBatch forwarded_batch
     cdef Bundle bundle
@@ -635,7 +638,7 @@ cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* req
 
 
 cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, int count) except -1:
-    """Run those that are for this node. ``gated`` hears of them, where the store has a guard."""
+    """Run the local commands, and add them to the barrier batch if the store has a reply barrier."""
     cdef Engine engine = pending.engine
     cdef Stop* stop
     cdef int at
@@ -651,7 +654,7 @@ cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, 
 
 
 cdef int run_own(Engine engine, Request* request, Output* out) except -1:
-    """Run one that is for this node."""
+    """Run one local command."""
     cdef Core core = engine.core
     cdef bytes text
     if not engine.execute(request, out):
@@ -668,7 +671,7 @@ cdef int run_own(Engine engine, Request* request, Output* out) except -1:
 
 
 cdef bint take_pending_batch(Engine engine, Output* out) except -1:
-    """Take the replies to what other nodes were to do; False where they are not all there."""
+    """Append the replies of the pending batch in request order. Return False if some are still missing."""
     cdef PendingBatch pending = engine.pending
     cdef ForwardedBatch forwarded_batch
     cdef Core core = engine.core
@@ -706,7 +709,7 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
             else:
                 forwarded_batch = pending.forwarded_batches[which]
                 add_slice(engine, forwarded_batch, reply_end(PyBytes_AS_STRING(forwarded_batch.replies), forwarded_batch.begin, forwarded_batch.end), out)
-    # Each forwarded batch knows its pending batch.
+    # Break the reference cycle with the forwarded batches.
     pending.forwarded_batches = None
     if out.size + engine.long_bytes > engine.replies_max:
         engine.large = True
@@ -714,7 +717,7 @@ cdef bint take_pending_batch(Engine engine, Output* out) except -1:
 
 
 cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, Output* out) except -1:
-    """Add the next replies of a forwarded batch; a long one is handed on without being copied twice."""
+    """Append the next replies of a forwarded batch. A large one is copied only once."""
     cdef size_t begin = forwarded_batch.begin
     forwarded_batch.begin = end
     if end - begin <= LONG_VALUE_BYTES:
@@ -723,7 +726,7 @@ cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t 
 
 
 cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:
-    """Return where the reply ends that begins there; 0 where there is no whole one (`hypercache.resp.reply_scanner.reply_end`)."""
+    """Return the end of the reply at an offset, or 0 if it is incomplete (`hypercache.resp.reply_scanner.reply_end`)."""
     cdef int64_t missing = 1, number
     cdef size_t begin
     cdef char kind

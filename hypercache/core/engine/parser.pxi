@@ -1,17 +1,16 @@
-# Requests found in what was read. What is unusual about one is left to `hypercache.resp.parser`, which knows Redis' limits and
-# texts.
+# Incremental RESP request parser. Unusual requests go to `hypercache.resp.parser`, which has Redis' limits and error texts.
 
 cdef struct Argument:
     const char* at
     size_t size
 
 cdef struct Request:
-    int first      # of its arguments
+    int first      # index of its first argument
     int count
-    int op         # which command; -1 for one that Python runs
+    int op         # opcode; -1 if only the Python engine knows the command
     uint32_t slot  # of its first key
     uint64_t hashed
-    size_t begin   # where it begins, and the next one does
+    size_t begin   # offsets of this request and of the next one
     size_t end
 
 cdef enum:
@@ -20,11 +19,11 @@ cdef enum:
     ODD = -1
     LENGTH_MAX_DIGITS = 10
     NO_LENGTH = -1
-    IS_TEXT = -2  # in the place of a length: the argument is the last of `Reader.texts`
+    IS_TEXT = -2  # as a length: the argument is the last of `RequestParser.large_args`
 
 
 cdef inline int read_head(const char* base, size_t size, size_t* cursor, char kind, int64_t most, int64_t* number) noexcept nogil:
-    """Read a line that says how many arguments follow, or how long one is, and go behind it; ODD where it is none that is plain."""
+    """Parse an array or bulk string header and advance the cursor. Return PARSE_UNUSUAL unless it is canonical."""
     cdef size_t first = cursor[0] + 1, at = first
     cdef int64_t value = 0
     if first > size:
@@ -50,7 +49,7 @@ cdef inline int read_head(const char* base, size_t size, size_t* cursor, char ki
 
 
 cdef bint find_key(const char* base, size_t size, Argument* key) noexcept nogil:
-    """Find the second argument of what seems to be a request; most often that is a key."""
+    """Find the second argument of what looks like a request. That is usually a key."""
     cdef size_t cursor = 0
     cdef int64_t length = 0
     if read_head(base, size, &cursor, c"*", size, &length) != WHOLE or read_head(base, size, &cursor, c"$", size, &length) != WHOLE:
@@ -64,19 +63,19 @@ cdef bint find_key(const char* base, size_t size, Argument* key) noexcept nogil:
 
 @cython.final
 cdef class Reader:
-    """Finds the requests of one connection, however they are cut.
+    """Parses the requests of one connection, however they are split across reads.
 
-    A request that is not whole is remembered by the arguments that are, so that each byte is looked at once.
+    The parser keeps the complete arguments of an incomplete request, so it examines each byte once.
     """
 
     cdef Argument* arguments
     cdef int room
-    # The request that is being read: where it begins, up to where it was read, its arguments, and what is still to come of it.
+    # The current request: its start, the parse position, its arguments so far, and what is still missing.
     cdef size_t begin, cursor
     cdef int first, count
     cdef int64_t missing, length
     cdef int64_t arguments_max, length_max
-    # Those of its arguments that do not lie where it does, each an object; None where there are none.
+    # Its large arguments, which are separate bytes objects, or None.
     cdef list texts
 
     def __cinit__(self):
@@ -86,27 +85,27 @@ cdef class Reader:
         free(self.arguments)
 
     cdef inline void restart(self, size_t begin) noexcept:
-        """Read the next request from there on."""
+        """Start the next request at `begin`."""
         self.begin = self.cursor = begin
         self.count = 0
         self.missing = 0
         self.length = NO_LENGTH
 
     cdef inline size_t leave(self, size_t begin) noexcept:
-        """Forget all that was read; the next request is read from there on, which is returned."""
+        """Discard all parsed requests and restart at `begin`. Return `begin`."""
         self.first = 0
         self.restart(begin)
         return begin
 
     cdef inline void keep_arguments(self) noexcept:
-        """Forget the requests that were read; the arguments of the unfinished one move to the front."""
+        """Discard the complete requests and move the arguments of the incomplete one to the front."""
         if self.first and self.count:
             memmove(self.arguments, &self.arguments[self.first], self.count * sizeof(Argument))
         self.first = 0
 
     cdef inline int read(self, const char* base, size_t size, Request* request) except -2:
-        """Read one request: WHOLE, or MORE of it must come, or it is ODD."""
-        # Not in the object meanwhile: each byte that is read could be a part of that, for all that the compiler knows.
+        """Parse one request. Return PARSE_COMPLETE, PARSE_INCOMPLETE or PARSE_UNUSUAL."""
+        # Use locals: the compiler must assume that the input bytes alias this object's fields.
         cdef size_t cursor = self.cursor
         cdef int64_t missing = self.missing, length = self.length
         cdef int status = WHOLE, place = self.first + self.count
@@ -141,7 +140,7 @@ cdef class Reader:
         return WHOLE
 
     cdef inline int add_argument(self, const char* at, size_t size) except -1:
-        """Take an argument that was not read."""
+        """Append an argument that does not come from the input."""
         if self.first + self.count == self.room:
             self.grow()
         self.arguments[self.first + self.count] = Argument(at, size)
@@ -162,7 +161,7 @@ cdef class Reader:
         return 0
 
     cdef inline bytes text_of(self, Argument* argument):
-        """Return an argument as an object: a long one is one already."""
+        """Return an argument as bytes. A large argument is not copied."""
         if self.texts is not None:
             for text in self.texts:
                 if PyBytes_AS_STRING(text) == argument.at:
@@ -170,16 +169,16 @@ cdef class Reader:
         return PyBytes_FromStringAndSize(argument.at, argument.size)
 
     cdef size_t texts_bytes(self):
-        """Return how much long arguments take."""
+        """Return the total size of the large arguments."""
         return 0 if self.texts is None else sum(map(len, self.texts))
 
     cdef inline void shift(self, size_t by) noexcept:
-        """Count from where the unfinished request begins."""
+        """Adjust the offsets after the incomplete request moved to the front of the buffer."""
         self.begin -= by
         self.cursor -= by
 
     cdef inline void move(self, const char* before, const char* after) noexcept:
-        """Follow the bytes of an unfinished request to another place."""
+        """Adjust the argument pointers after the incomplete request moved in memory."""
         cdef int at
         for at in range(self.count):
             if self.texts is None or not self.is_text(&self.arguments[at]):

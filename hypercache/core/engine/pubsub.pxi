@@ -1,43 +1,42 @@
-# What clients are sent without having asked: messages of channels, gathered while requests run and sent to each subscriber
-# together.
+# Pub/sub fan-out: buffers published messages while requests run, then sends them to each subscriber in one write.
 
 cdef enum:
-    # What may be listened to, as `hypercache.resp.pubsub.channels` numbers it.
+    # Subscription kinds, as numbered in `hypercache.resp.pubsub.channels`.
     CHANNEL_KIND = 0
     PATTERN_KIND = 1
     SHARD_KIND = 2
-    # What is gathered goes out at the latest when it is so much.
+    # The buffer is flushed at these sizes at the latest.
     FAN_OUT_MAX_BYTES = 65536
     FAN_OUT_MAX_COUNT = 1024
-    # Who hears of a channel is looked up once, for so many.
+    # Number of channels whose subscribers are cached.
     ROUTES_MAX_COUNT = 4096
     ROUTED_NAME_MAX_BYTES = 256
-    # Between so many clients it is looked whether others are to have their turn.
+    # Check the time budget after this many clients.
     TOLD_AT_ONCE_COUNT = 16
-    # Messages that have waited are sent together up to this size.
+    # Backlogged messages are joined up to this size.
     TOLD_TOGETHER_MAX_BYTES = 32768
-    # So much longer than usual a turn may take where much has been published since the first of those who wait was due.
+    # The time budget grows with the backlog, up to this factor.
     FAN_OUT_TURNS_MAX_COUNT = 5
-    # From so much on, publishing waits for them.
+    # Above this backlog, publishers wait for delivery.
     FAN_OUT_BEHIND_MAX_BYTES = 1 << 20
 
-# The shortest time that has the reactor serve everybody else first.
+# The shortest delay that makes the reactor serve other sockets first.
 cdef double FAN_OUT_PAUSE_SECONDS = 1e-6
 
 cdef struct Said:
-    # One message to those who listen to one name.
+    # One message for the subscribers of one channel or pattern.
     int audience
-    # Of the same audience.
+    # The next message for the same subscribers.
     int next
     size_t at, size
 
 
 @cython.final
 cdef class Audience:
-    """Those who listen to one name, as `hypercache.resp.pubsub.channels.Channels` has them."""
+    """The subscribers of one channel or pattern, shared with `hypercache.resp.pubsub.channels.Channels`."""
 
     cdef dict listeners
-    # Its place among those for whom something is gathered, -1 for none, and its first and last message.
+    # Its index in `FanOut.due` (-1 if it has no buffered messages), and its first and last message.
     cdef int number, first, last
 
     def __cinit__(self, dict listeners):
@@ -47,7 +46,7 @@ cdef class Audience:
 
 @cython.final
 cdef class Route:
-    """Who hears of a channel: of each audience also what a message to it begins with."""
+    """The subscriber sets that match a channel, each with its encoded message prefix."""
 
     cdef list audiences, heads
     cdef bint elsewhere
@@ -55,7 +54,7 @@ cdef class Route:
 
 @cython.final
 cdef class Share:
-    """Clients that hear the same of what is gathered: that of an audience, and of those by which they came to be in another share."""
+    """Clients that get the same buffered messages: those of subscriber set `number` and those of the parent groups."""
 
     cdef Share before
     cdef int number
@@ -71,27 +70,27 @@ cdef class Share:
 
 @cython.final
 cdef class FanOut:
-    """Tells subscribers of messages, all of a turn of the reactor at once.
+    """Delivers the messages of one reactor iteration to their subscribers.
 
-    What a client is sent is encoded once for all who hear the same, whichever channels that comes from. Its order is that in which
-    it was published. Where there are many, others are served between them; whoever asks for something meanwhile is told first.
+    Output is encoded once for all clients that get the same messages, in publication order. A large fan-out is interleaved with
+    other work; a subscriber that sends a command meanwhile gets its messages first.
 
     Args:
-        channels: who listens to what (`hypercache.resp.pubsub.channels.Channels`).
+        channels: the subscriptions (`hypercache.resp.pubsub.channels.Channels`).
     """
 
     cdef object channels
-    # By kind and name.
+    # Keyed by (kind, name).
     cdef dict routes, audiences
     cdef list due
     cdef Output said
     cdef Said[FAN_OUT_MAX_COUNT] messages
     cdef int count
-    # Whether `flush` will be called at the end of this turn, and `go_on` in one of the next.
+    # Whether `flush` is scheduled for the end of this iteration, and `resume` for a later one.
     cdef bint scheduled, going_on
-    # What those are to be told whose turn is yet to come: a text, or several.
+    # Undelivered output by session: bytes or a list of bytes.
     cdef dict owed
-    # They in their order, each with how much had been published before; and how much has been by now.
+    # Those sessions in order, each with `published_bytes` at the time it was queued, and the current total.
     cdef object waiting
     cdef int64_t published_bytes
 
@@ -107,7 +106,10 @@ cdef class FanOut:
         free(self.said.at)
 
     def forget(self, tuple name=None):
-        """Look up anew who hears of what: somebody is the first to listen to a name, or was the last; None for any number of names."""
+        """Invalidate cached routes after a name gained its first subscriber or lost its last.
+
+        None stands for any number of names.
+        """
         if name is None or name[0] == PATTERN_KIND:
             self.routes.clear()
         else:
@@ -115,7 +117,7 @@ cdef class FanOut:
         self.audiences.pop(name, None)
 
     def tell(self, int kind, bytes channel not None, bytes message not None):
-        """Tell the listeners of this node; return how many that are."""
+        """Publish to this node's subscribers. Return their number."""
         return self.say(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
 
     cdef Route route_to(self, int kind, bytes channel):
@@ -172,15 +174,15 @@ cdef class FanOut:
         return receivers
 
     def end_turn(self):
-        """Send what was gathered in this turn."""
+        """Send the messages buffered in this iteration."""
         self.scheduled = False
         self.flush()
 
     cpdef flush(self, session=None):
-        """Send what is gathered: this turn ends, or who listens changes.
+        """Send the buffered messages, at the end of an iteration or before subscriptions change.
 
         Args:
-            session: one that must have heard everything by now, as it is to be sent something else.
+            session: a session whose backlog must be sent now, because other output follows.
         """
         if self.count:
             self.spread()
@@ -188,7 +190,7 @@ cdef class FanOut:
             self.settle(session)
 
     cdef int spread(self) except -1:
-        """Tell everybody of what is gathered, or have them wait for their turn."""
+        """Send the buffered messages, or add them to the backlog once the time budget is spent."""
         cdef list shares
         cdef Share share
         cdef bytes message, as_push
@@ -200,7 +202,7 @@ cdef class FanOut:
         try:
             shares = [(share, self.text_for(share, False), self.text_for(share, True)) for share in self.shares()]
         finally:
-            # First: whoever is cut for not reading leaves its channels, and comes here again.
+            # Reset first: a client that is disconnected for not reading unsubscribes, which re-enters this method.
             self.published_bytes += self.said.size
             self.drop()
         at_once = not self.owed
@@ -219,7 +221,7 @@ cdef class FanOut:
         return 0
 
     cdef int owe(self, session, bytes text, int64_t before) except -1:
-        """Have a client told something when it is its turn."""
+        """Add output to a client's backlog."""
         cdef object texts = self.owed.get(session)
         if texts is None:
             self.owed[session] = text
@@ -231,7 +233,7 @@ cdef class FanOut:
         return 0
 
     cdef int settle(self, session) except -1:
-        """Tell a client all that it is to be told by now."""
+        """Send a client its whole backlog."""
         cdef object texts = self.owed.pop(session, None)
         cdef list together
         cdef size_t size = 0
@@ -242,7 +244,7 @@ cdef class FanOut:
             return 0
         together = []
         for text in texts:
-            # What waits for those who do not read is the same piece of memory for all of them.
+            # Do not join for a client that is not reading, so that all such clients share the same buffers.
             if together and (size + PyBytes_GET_SIZE(text) > TOLD_TOGETHER_MAX_BYTES or not is_served(session)):
                 session.push(b"".join(together))
                 together, size = [], 0
@@ -252,11 +254,11 @@ cdef class FanOut:
         return 0
 
     cdef int64_t behind(self) except -1:
-        """Return how much was published since the first of those who wait was due."""
+        """Return the bytes published since the oldest backlog entry was queued."""
         return self.published_bytes - <int64_t>self.waiting[0][1] if self.waiting else 0
 
     cdef int tell_some(self) except -1:
-        """Tell those who wait, for a moment."""
+        """Send backlogged output for one time budget."""
         cdef int64_t end = monotonic_ns() + TURN_NS * min(FAN_OUT_TURNS_MAX_COUNT, 1 + self.behind() // FAN_OUT_MAX_BYTES)
         cdef int told = 0
         while self.waiting:
@@ -267,7 +269,7 @@ cdef class FanOut:
         return 0
 
     def go_on(self):
-        """Tell some more of those who wait: others were served since."""
+        """Continue with the backlog after the reactor has served other sockets."""
         self.going_on = False
         self.tell_some()
         if self.waiting and not self.going_on:
@@ -286,7 +288,7 @@ cdef class FanOut:
             self.said.at, self.said.room = NULL, 0
 
     cdef list shares(self):
-        """Return the clients that are to hear something, together with those who hear the same."""
+        """Group the recipients by the messages that they get."""
         cdef Audience audience
         cdef Share nothing, share
         cdef dict found
@@ -307,19 +309,19 @@ cdef class FanOut:
         for session, share in found.items():
             share.sessions.append(session)
         for share in all_shares:
-            # They refer to each other: nothing is to wait for the garbage collector.
+            # Break the reference cycles rather than wait for the garbage collector.
             share.behind = None
         return all_shares
 
     cdef bytes text_for(self, Share share, bint as_push):
-        """Return what a share of the clients is sent, in RESP2 or as pushes of RESP3."""
+        """Encode a group's messages as RESP2 arrays or as RESP3 pushes."""
         cdef Output out = Output(NULL, 0, 0)
         cdef Said* message
         cdef uint8_t[FAN_OUT_MAX_COUNT] heard
         cdef int at
         cdef bint only = share.before is None
         if not any([(session.resp != 2) == as_push for session in share.sessions]):
-            # Nobody, too, where all have gone on to another share.
+            # Also the case if all sessions have moved on to a child group.
             return None
         memset(heard, 0, FAN_OUT_MAX_COUNT)
         at = (<Audience>self.due[share.number]).first if only else 0
@@ -340,7 +342,7 @@ cdef class FanOut:
 
 
 cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output* out) except -1:
-    """Run PUBLISH or SPUBLISH; False where the other engine must: what a client tells itself comes before the reply."""
+    """Run PUBLISH or SPUBLISH. Fall back if the client is a subscriber: its own message must precede the reply."""
     cdef FanOut fan_out = engine.core.fan_out
     cdef Route route
     cdef Py_ssize_t receivers
@@ -356,6 +358,6 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
 
 
 cdef bint is_served(session) except -1:
-    """Say whether what a session is told goes to its socket at once."""
+    """Return whether a session's push messages go directly to its socket."""
     cdef object line = getattr(session.push, "__self__", None)
     return type(line) is Line and (<Line>line).is_open()

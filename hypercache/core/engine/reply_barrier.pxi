@@ -1,11 +1,11 @@
-# Requests on a store whose replies wait for something: for a guard (majorities, the disk) behind their run, or for the Raft log.
+# Requests whose replies wait for a reply barrier (a majority or an fsync, after they run) or for the Raft log.
 #
-# They make a pending batch, as those for other nodes do (`forwarding.pxi`). Guards and logs hear of the batches of all connections when
-# the door's round is over, so what the round has changed is one message to each replica, or one entry. `hypercache.resp.execution.local_run` and
-# `hypercache.resp.execution.engine` have the same in Python, for commands on several keys and for clients of whom more is to be known.
+# They form a pending batch, as forwarded requests do (`forwarding.pxi`). The batches of all connections are submitted at the end of
+# the event loop's round, so a round produces one message per replica, or one log entry. `hypercache.resp.execution.local_run` and
+# `hypercache.resp.execution.engine` are the Python equivalent, and handle multi-key commands and sessions with special state.
 
 cdef enum:
-    # Up to so much of several connections' writes is one unit of an entry.
+    # Writes of several connections are merged into one unit of a log entry, up to this size.
     JOINT_WRITES_BYTES = 1 << 16
 
 cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
@@ -14,17 +14,17 @@ cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
 
 @cython.final
 cdef class GatedBatch:
-    """Those commands of a pending batch that are this node's, on a store with a guard or a log."""
+    """The local commands of a pending batch, on a store with a reply barrier or a Raft log."""
 
     cdef PendingBatch pending
     cdef Post post
     cdef object guard, log
-    # Which slots were served here when the commands ran, and theirs.
+    # The slots that this node served when the commands ran.
     cdef object owned
     cdef list entries, requests, slots
     cdef int resp
     cdef size_t size
-    # `is_answered`: nothing is waited for; `outcome` is what `released` is to be given then.
+    # `is_answered`: there is nothing to wait for, and `released` is to be called with `outcome`.
     cdef bint is_handed_in, is_answered
     cdef object outcome
 
@@ -46,11 +46,11 @@ cdef class GatedBatch:
         return 0
 
     cdef int hand_in(self) except -1:
-        """Have the guard hold the replies, or the log take the commands. No connection goes on meanwhile."""
+        """Have the barrier hold the replies, or submit the commands to the log. No connection resumes meanwhile."""
         self.is_handed_in = True
         try:
             if self.log is None:
-                # Nobody waits for the changes of a slot that was given up since.
+                # The barrier does not track the changes of a slot that this node has lost since.
                 if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
                     self.outcome = _LOST_WRITE if self.pending.writes else _LOST_READ
                 self.is_answered = self.outcome is not None or not self.guard.hold(self.entries, self.requests, self.released)
@@ -63,21 +63,21 @@ cdef class GatedBatch:
         return 0
 
     cdef int fail(self, failure) except -1:
-        """Answer with an error: one bug must not leave the other clients of the round without replies."""
+        """Reply with an error, so that one bug does not leave the round's other clients without replies."""
         cdef Engine engine = self.pending.engine
         self.is_answered = True
         self.outcome = [engine.core.explain(engine.session, self.entries[0], failure)] * len(self.entries)
         return 0
 
     def released(self, fault):
-        """Let the replies go; where something went wrong, what `applied` takes goes in their place."""
+        """Release the replies. On an error, replace them as `applied` does."""
         if fault is None:
             self.end()
         else:
             self.applied(fault)
 
     def applied(self, outcome):
-        """Take a reply for each command, or one error line."""
+        """Complete the batch with one reply per command, or with one error text for all."""
         cdef PendingBatch pending = self.pending
         cdef Engine engine = pending.engine
         cdef bytes reply
@@ -94,14 +94,14 @@ cdef class GatedBatch:
         self.end()
 
     def cleared(self, fault):
-        """Have the reads run when their connection goes on: the log has nothing that they must see any more."""
+        """The read barrier has passed: run the reads when their connection resumes."""
         if fault is None:
             self.pending.reads = self
         self.released(fault)
 
     cdef int end(self) except -1:
         cdef PendingBatch pending = self.pending
-        # It may know this one.
+        # Break a possible reference cycle.
         self.pending = None
         pending.missing -= 1
         if not pending.missing:
@@ -111,7 +111,7 @@ cdef class GatedBatch:
 
 @cython.final
 cdef class JointWrites:
-    """Writes of several connections that a log takes as if they were one's: a unit costs each member more than a SET does."""
+    """Writes of several connections, proposed as one unit: a unit costs each member more than a SET does."""
 
     cdef list batches
     cdef size_t size
@@ -144,7 +144,7 @@ cdef class JointWrites:
         return 0
 
     def applied(self, outcome):
-        """Take a reply for each command, or one error line."""
+        """Complete the batches with one reply per command, or with one error text for all."""
         cdef GatedBatch batch
         cdef Py_ssize_t at = 0
         fault = None
@@ -160,7 +160,7 @@ cdef class JointWrites:
 
 
 cdef int hand_in_all(list batches) except -1:
-    """Have guards and logs hear of those that are whole, and of those that come meanwhile: a log may refuse earlier ones at once."""
+    """Submit all complete batches, including any added meanwhile because a log refused an earlier one at once."""
     cdef GatedBatch batch
     cdef JointWrites joint = None
     cdef Py_ssize_t at = 0
@@ -186,7 +186,7 @@ cdef int add_reply(Engine engine, entry, bytes reply, Output* out) except -1:
 
 
 cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
-    """Have the log take the requests from a place on, all writes or all reads; False where that is for Python, and nothing was done."""
+    """Start a pending batch for the Raft log: all writes or all reads. Return False, with nothing done, to fall back to Python."""
     cdef Core core = engine.core
     cdef PendingBatch pending = None
     cdef GatedBatch gated
@@ -229,7 +229,7 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
 
 
 cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
-    """Say whether a log takes a command; what it says of one plain SET holds for all of the round."""
+    """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
     cdef Post post = engine.router.post
     cdef bint is_plain = request.op == SET and request.count == 3
     if is_plain and post.admitting is log:
@@ -242,18 +242,18 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
 
 
 cdef inline bint has_room_in_log(Engine engine) except -1:
-    """Say whether there is room for a write. Nothing is evicted here: entries do that."""
+    """Return whether there is memory for a write. On a Raft store, only log entries evict."""
     return not (engine.table.limit or engine.core.memory.bound) or engine.core.keyspace.make_room(engine.store)
 
 
 cdef inline bint answer_get(Engine engine, bytes key, Output* out) except -1:
-    """Answer a GET; False where that is for Python."""
+    """Reply to a GET. Return False to fall back to Python."""
     cdef Record* record = engine.table.find(key)
     return (record == NULL or not engine.table.has_expired(record)) and engine.answer_value(record, out)
 
 
 cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1:
-    """Run the reads that a log has let run; Python asks it again for those that something has come in the way of."""
+    """Run the reads that the log has cleared. If that is interrupted, Python repeats the read barrier for the rest."""
     cdef GatedBatch reads = pending.reads
     cdef int at = 0
     cdef bint is_unwatched = engine.store.events is None

@@ -1,4 +1,13 @@
-# Replies, as they are gathered.
+# Reply buffer: a growable, contiguous byte buffer with RESP encoders. Peer frames and log records use it too.
+#
+# - The capacity starts at `OUTPUT_FIRST_BYTES` and doubles, so appends take amortized constant time.
+# - A writer calls `reserve`, writes in place and then adds to `size`. `reserve` may move the data.
+# - An all-zero `OutputBuffer` is valid and empty. The owner frees `ptr`.
+#
+#   ptr
+#    v
+#    | bytes written      | free             |
+#    0                    size               capacity
 
 cdef struct Output:
     char* at
@@ -13,7 +22,7 @@ cdef enum:
 
 
 cdef inline char* room_in(Output* out, size_t size) except NULL:
-    """Return where so many bytes may be written; whoever writes them adds them to the size."""
+    """Ensure space for `size` more bytes and return a pointer to it. The caller then increases `out.size`."""
     cdef size_t room
     cdef char* at
     if out.size + size > out.room:
@@ -36,7 +45,7 @@ cdef inline int add(Output* out, const char* text, size_t size) except -1:
 
 
 cdef inline int number_text(int64_t number, char* text) noexcept nogil:
-    """Write a number; return how long it is."""
+    """Write a number in decimal and return its length."""
     cdef char[NUMBER_MAX_BYTES] digits
     cdef uint64_t left = <uint64_t>number if number >= 0 else 0 - <uint64_t>number
     cdef int at = NUMBER_MAX_BYTES
@@ -54,7 +63,7 @@ cdef inline int number_text(int64_t number, char* text) noexcept nogil:
 
 
 cdef inline int add_number(Output* out, char kind, int64_t number) except -1:
-    """Add an integer, or the head of an array or a string."""
+    """Append an integer reply, or the header of an array or a bulk string."""
     cdef char* at = room_in(out, NUMBER_MAX_BYTES + 3)
     cdef int size
     at[0] = kind

@@ -1,7 +1,7 @@
-# Scripts, run without a step in Python for as long as nothing but plain values and usual commands is in them.
+# Lua fast path: runs scripts without entering Python while they use only simple values and common commands.
 #
-# Lua is lupa's, which lets others have its functions. `hypercache.scripting` has all of this in Lua and Python; what is rare is
-# there alone.
+# It calls the Lua C API that lupa's extension module exports. `hypercache.scripting` is the complete implementation in Lua and
+# Python, and handles the rare cases.
 
 cdef extern from "dlfcn.h" nogil:
     void* dlopen(const char* path, int flags)
@@ -13,9 +13,9 @@ cdef extern from *:
     typedef struct lua_State lua_State;
     typedef int (*hc_lua_function)(lua_State *);
     static hc_lua_function hc_enter;
-    /* The fields of tables that stand for what Lua has no type for. */
+    /* Table fields that represent reply types for which Lua has no type. */
     static const char *const hc_shapes[] = {"err", "ok", "double", "big_number", "verbatim_string", "map", "set"};
-    /* What Lua's own loader finds in this file: nothing else hands out a world's state. */
+    /* Entry point for Lua's module loader, which is the only way to get a sandbox's lua_State. */
     __attribute__((visibility("default"))) int luaopen_hypercache(lua_State *lua);
     int luaopen_hypercache(lua_State *lua) { return hc_enter(lua); }
     """
@@ -63,7 +63,7 @@ _LUA_NAMES = (
 cdef Lua lua
 
 cdef enum:
-    # Lua 5.1's.
+    # Constants of Lua 5.1.
     REGISTRY = -10000
     GLOBALS_AT = -10002
     MULTRET = -1
@@ -73,7 +73,7 @@ cdef enum:
     IS_NUMBER = 3
     IS_STRING = 4
     IS_TABLE = 5
-    # What a world hands over when it is entered, in its order.
+    # The values that the sandbox passes to `enter`, in order.
     CALL = 0
     SETTLE
     PROTECTED_CALL
@@ -97,32 +97,32 @@ cdef const char* TOO_LONG = b"-ERR the reply is too long for the memory that the
 
 cdef struct Scene:
     lua_State* lua
-    # What the world has handed over and other values of Lua's that are needed, by where its registry has them.
+    # Registry references to those values and to other Lua values that the core needs.
     int[HANDED_COUNT] handed
     int[SHAPES_COUNT] shapes
     int body
-    # The reply to the last command, and of the script.
+    # The reply of the last command, and the reply of the script.
     Output answer, reply
     PyObject* stage
 
 cdef struct Play:
-    int place  # of the script, in the registry
-    bint named  # whether it finds its keys as KEYS
+    int place  # the script's registry reference
+    bint named  # whether it gets its keys through the global KEYS
     bint resp3
     int keys_count, others_count
     Argument* arguments
 
-# That of the world that is being made, and that of the script which the core has begun.
+# The state of the sandbox being created, and that of the script the core is running.
 cdef Scene* entering = NULL
 cdef Scene* playing = NULL
 
 
 def stage_for(str lua_module, long memory_max):
-    """Return what runs the scripts of a world that is about to be made; None where this Lua lets nobody in.
+    """Return the runtime for a sandbox that is about to be created, or None if this Lua does not export its C API.
 
     Args:
-        lua_module: the file of the Lua that it is in.
-        memory_max: from how many bytes on Python is to look at each command.
+        lua_module: path of the extension module that contains Lua.
+        memory_max: Lua memory use in bytes above which each command goes through Python.
     """
     cdef Stage stage
     cdef void* library = dlopen(lua_module.encode(), RTLD_LAZY | RTLD_NOLOAD)
@@ -141,18 +141,18 @@ def stage_for(str lua_module, long memory_max):
 
 @cython.final
 cdef class Known:
-    """A script, or a function, that can be played.
+    """A script or function that the core can run.
 
     Args:
-        stage: where.
-        place: what `keep` of its world has returned for it.
-        named: whether it finds its keys as KEYS.
-        is_plain: whether it says nothing of itself.
-        reads_only: whether it says that it writes nothing.
+        stage: its runtime.
+        place: its registry reference, as returned by the sandbox's `keep`.
+        named: whether it gets its keys through the global KEYS.
+        is_plain: whether it declares no flags.
+        reads_only: whether it declares that it does not write.
 
     Attributes:
         place: as given.
-        used: whether it was called since somebody looked.
+        used: whether it was called since this flag was last cleared.
     """
 
     cdef Stage stage
@@ -167,18 +167,18 @@ cdef class Known:
 
 @cython.final
 cdef class Stage:
-    """Where the scripts of one world run."""
+    """Runs the scripts of one Lua sandbox."""
 
     cdef Scene scene
     cdef int kilobytes_max
-    # What runs their commands.
+    # Runs the scripts' commands.
     cdef Engine engine
-    # The script that runs: who has called it, and what Python knows of that; None where it need not.
+    # The running script, its batch, and Python's record of the run (None until Python needs one).
     cdef object script
     cdef Programme programme
     cdef object run
     cdef Play play
-    # Whether it may write nothing, has written, must use keys of one slot alone, and has had Python run something.
+    # Whether the script is read-only, has written, is limited to one slot, and has called Python.
     cdef bint reads_only, wrote, bound, asked_python
     cdef uint32_t slot
     cdef char[COMMAND_ARGUMENTS_MAX_COUNT * NUMBER_ROOM_BYTES] numbers
@@ -195,17 +195,17 @@ cdef class Stage:
 
     @property
     def serves(self):
-        """Whether there is something that runs commands."""
+        """Whether an engine is attached."""
         return self.engine is not None
 
     def serve(self, Engine engine):
-        """Have an engine run the scripts' commands."""
+        """Attach the engine that runs the scripts' commands."""
         self.engine = engine
 
     def begun(self):
-        """Return what Python must know of the script that runs; None where it has begun that itself, or none runs here.
+        """Describe the running script to Python. Return None if none runs here or Python already tracks it.
 
-        That is the script, the session of who called it, the request, and whether it may write nothing and has written.
+        The result is (script, caller's session, request, is read-only, has written).
         """
         cdef Programme programme = self.programme
         if playing != &self.scene or self.run is not None:
@@ -214,11 +214,11 @@ cdef class Stage:
         return self.script, programme.caller.session, request, self.reads_only, self.wrote
 
     def follow(self, run):
-        """Have something be told from now on of what the script does."""
+        """Report the script's further actions to `run`."""
         self.run = run
 
     cdef bint perform(self) except -1:
-        """Play the script that was chosen; return whether it was set aside meanwhile."""
+        """Run the selected script. Return whether it was suspended at some point."""
         global playing
         cdef Scene* scene = &self.scene
         playing = scene
@@ -232,12 +232,12 @@ cdef class Stage:
         if self.run is None:
             return False
         self.run, self.asked_python = None, True
-        # It may have selected another one.
+        # The script may have selected another store.
         self.engine.session.store = self.engine.store
         return self.engine.core.server.scripting.ended()
 
     cdef bint ask(self, lua_State* state, int count) noexcept:
-        """Run a command, whose arguments lie on Lua's stack; False where Python must. Nothing of Lua's that may fail is called here."""
+        """Run the command on the Lua stack. Return False to fall back to Python. Must not call Lua functions that can raise."""
         cdef Engine engine = self.engine
         cdef Core core = engine.core
         cdef Reader reader = engine.reader
@@ -311,7 +311,7 @@ cdef class Stage:
         return True
 
     cdef bint call(self, Request* request) except -1:
-        """Have a command's own function run, which is Python's; False where somebody must look at it before, and nothing was done."""
+        """Call the command's Python function directly. Return False if it needs the full Python path."""
         cdef Engine engine = self.engine
         cdef Core core = engine.core
         cdef int op = request.op
@@ -335,13 +335,13 @@ cdef class Stage:
 
 @cython.final
 cdef class Programme:
-    """Scripts that one client calls, one after the other: ``EVALSHA digest numkeys key … argument …`` and its like.
+    """Consecutive script calls of one client: ``EVALSHA digest numkeys key … argument …`` and similar commands.
 
-    They run on the stack that `hypercache.resp.execution.long_running` has for them, so nothing that lies on another one is used meanwhile.
+    They run on the separate stack of `hypercache.resp.execution.long_running`, so they must not use data on another stack.
 
     Args:
-        core: what the engines of the node share.
-        finders: how scripts are found: by digest, by text, and functions by name.
+        core: the state shared by the node's engines.
+        finders: functions that look up a script by digest, a script by source, and a function by name.
     """
 
     cdef Core core
@@ -350,12 +350,12 @@ cdef class Programme:
     cdef Engine caller
     cdef Request[BATCH_COUNT] requests
     cdef int count, done
-    # Their replies, and how much there may be of these.
+    # Their replies, and the size limit for those.
     cdef Output replies
     cdef size_t room
-    # Where the next one runs, and the last one did.
+    # The runtime of the next script, or of the last one.
     cdef Stage stage
-    # Whether somebody who waits for keys must have his turn now.
+    # Whether blocked clients must be served now.
     cdef bint serves_others
 
     def __cinit__(self, Core core, tuple finders):
@@ -365,7 +365,7 @@ cdef class Programme:
         free(self.replies.at)
 
     cdef bint choose(self) except -1:
-        """Get ready for the next script; False where there is none that runs here without Python."""
+        """Prepare the next script. Return False if there is none or it needs Python."""
         cdef Engine caller = self.caller, engine
         cdef Core core = self.core
         cdef Request* request = &self.requests[self.done]
@@ -386,14 +386,14 @@ cdef class Programme:
         for at in range(3, request.count):
             size += a[at].size
         if size > LONG_VALUE_BYTES:
-            # There may be too little memory for it.
+            # Lua may not have enough memory for the arguments.
             return False
         script = self.finders[core.runs_scripts[op] - 1](PyBytes_FromStringAndSize(a[1].at, a[1].size))
         if script is None or script.known is None:
             return False
         known = <Known>script.known
         if not known.is_plain and (caller.owns != NULL or (not known.reads_only and not core.writes[op])):
-            # It says where it may run.
+            # Its flags restrict where it may run.
             return False
         if bound:
             for at in range(<int>keys):
@@ -415,10 +415,10 @@ cdef class Programme:
         return True
 
     def run(self):
-        """Play the script that was chosen, and those that follow.
+        """Run the selected script and those that follow.
 
         Returns:
-            The last one's reply where it was set aside meanwhile, so that others wait for it.
+            The last script's reply if it was suspended, because other code then waits for it. Otherwise None.
         """
         cdef Core core = self.core
         cdef Stage stage
@@ -442,7 +442,7 @@ cdef class Programme:
             add(&self.replies, stage.scene.reply.at, stage.scene.reply.size)
             self.done += 1
             if stage.asked_python:
-                # What is awaited is written there alone.
+                # Only Python commands write keys that clients are blocked on.
                 waiting = core.server.waiting
                 if waiting is not None and waiting.pending:
                     self.serves_others = True
@@ -452,11 +452,11 @@ cdef class Programme:
 
 
 cdef int play(Engine caller, Request* requests, int count, Output* out) except -1:
-    """Run the scripts that some requests begin with; return how many have been answered, or will be: none where Python must."""
+    """Run the leading script calls among some requests. Return how many were handled; 0 to fall back to Python."""
     cdef Core core = caller.core
     cdef Programme programme
     if core.programme is None:
-        # The first script of the node: from now on there is Lua.
+        # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
     programme = core.programme
     if programme is None or caller.rights is not None or caller.session.tracking is not None or out.size > caller.replies_max:
@@ -479,7 +479,7 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
         caller.last_op = requests[count - 1].op
         caller.runs += count
     if found is not None:
-        # Others wait for it by now, and hear the reply.
+        # The script was suspended, so its reply is delivered as a deferred reply.
         aside.leave(caller.session)
         caller.take_replies(caller.other.answer_later(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
         return count + 1
@@ -490,11 +490,11 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
     return count
 
 
-# What Lua calls. An error of its own leaves these functions without another step in them, so no object may be held meanwhile.
-# Python calls Lua without its lock; here it has that only while a script is being played.
+# Callbacks from Lua. A Lua error unwinds them with longjmp, so they must not own Python references. Python calls Lua without the
+# GIL; these functions have it only while the core runs a script.
 
 cdef int enter(lua_State* state) noexcept nogil:
-    """Take what a world hands over; return its `redis.call` and `redis.pcall`, what keeps a script, and what lets it go."""
+    """Register the sandbox's values. Return `redis.call`, `redis.pcall`, and functions that retain and release a script."""
     global entering
     cdef Scene* scene = entering
     cdef int at
@@ -545,7 +545,7 @@ cdef int called(lua_State* state) noexcept nogil:
         return lua.gettop(state)
     lua.settop(state, 0)
     if push_reply(state, scene.answer.at, NESTED_MAX_COUNT) == NULL:
-        # An error, or what scripts rarely see.
+        # An error or a rare reply type: convert it in Lua.
         lua.settop(state, 0)
         lua.pushvalue(state, GLOBALS_AT - 3)
         lua.pushlstring(state, scene.answer.at, scene.answer.size)
@@ -555,7 +555,7 @@ cdef int called(lua_State* state) noexcept nogil:
 
 
 cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcept nogil:
-    """Push the value that a reply is for a script; return where it ends, or NULL where it is of a kind that Lua sees to."""
+    """Convert a reply to a Lua value and push it. Return the end of the reply, or NULL if Lua code must convert it."""
     cdef char kind = at[0]
     cdef bint negative = at[1] == c"-"
     cdef const char* end
@@ -595,7 +595,7 @@ cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcep
     return at
 
 
-# These are called in the midst of a play alone.
+# These are called only while the core runs a script.
 
 ctypedef bint (*Asked)(Scene* scene, lua_State* state, int count) noexcept nogil
 
@@ -605,7 +605,7 @@ cdef bint ask(Scene* scene, lua_State* state, int count) noexcept:
 
 
 cdef int body_of(lua_State* state) noexcept:
-    """Run the script that was chosen, and write its reply."""
+    """Run the selected script and write its reply."""
     cdef Scene* scene = playing
     cdef Output* reply = &scene.reply
     cdef Play play = (<Stage>scene.stage).play
@@ -652,12 +652,12 @@ cdef int body_of(lua_State* state) noexcept:
 
 
 cdef bint speaks_plainly(Scene* scene) noexcept:
-    """Say whether a script has spoken with its commands as all do: what it returns depends on that."""
+    """Return whether the script still uses RESP2 for its commands. That affects how its result is converted."""
     return (<Stage>scene.stage).run is None or (<Stage>scene.stage).engine.session.resp == 2
 
 
 cdef bint write_reply(lua_State* state, int at, Output* out, int* shapes, bint resp3, int depth) noexcept:
-    """Write the reply that a value is; False where it is of a kind that Lua sees to."""
+    """Convert a Lua value to a reply. Return False if Lua code must convert it."""
     cdef int kind = lua.type(state, at), place, count
     cdef const char* text
     cdef size_t size
@@ -686,7 +686,7 @@ cdef bint write_reply(lua_State* state, int at, Output* out, int* shapes, bint r
         add_number(out, c"*", count)
         for place in range(count):
             lua.rawgeti(state, at, place + 1)
-            # It ends where the first is missing; and Lua knows how much there may be of it.
+            # Lua code handles arrays that end at a nil, and enforces the size limit.
             if lua.type(state, -1) == IS_NIL or out.size > REPLY_MAX_BYTES:
                 return False
             if not write_reply(state, lua.gettop(state), out, shapes, resp3, depth - 1):

@@ -1,8 +1,8 @@
-# What the engines of a node share: which commands there are, what was run, and memory that each uses in turn.
+# State shared by the engines of a node: the command table, command statistics and reusable buffers.
 
 cdef enum:
     BATCH_COUNT = 128
-    # So many requests before its own runs is a key's place fetched, and its record.
+    # How many requests ahead a key's bucket and its record are prefetched.
     PLACE_LEAD_COUNT = 16
     RECORD_LEAD_COUNT = 8
     KEYS_COUNT = 64
@@ -29,38 +29,38 @@ cdef class FanOut
 
 @cython.final
 cdef class Core:
-    """What the engines of a node share.
+    """State shared by the engines of a node.
 
     Args:
-        server: the node as commands see it.
+        server: the node's interface for commands.
         keyspace: its stores.
-        memory: what their tables take together; None where nothing counts it.
-        explain: returns the reply to a command that has raised something.
+        memory: the memory counter of their tables, or None.
+        explain: converts an exception from a command into a reply.
 
     Attributes:
-        memory: what the tables take together.
-        paused: whether the other engine must see every command: CLIENT PAUSE may hold some back, or somebody watches.
+        memory: the memory counter of the tables.
+        paused: whether every command must go to the Python engine, because of CLIENT PAUSE or an observer such as MONITOR.
         lacks_features: whether some member lacks a feature; Python then runs the commands that may need one.
-        slow_ns: from how many nanoseconds on a command is slow.
-        received, sent: how many bytes went over sockets that are served here.
-        fan_out: tells the clients that listen to channels.
+        slow_ns: the slow log threshold in nanoseconds.
+        received, sent: bytes transferred on the sockets that the core serves.
+        fan_out: delivers pub/sub messages.
     """
 
     cdef readonly object server, keyspace
     cdef readonly Memory memory
     cdef public bint paused, lacks_features
-    # Whether Python has run a command since the door last looked.
+    # Whether Python has run a command since the event loop last checked.
     cdef bint has_called
     cdef public int64_t slow_ns
     cdef public int64_t received, sent
-    # What stands for the table of a store that has none.
+    # Placeholder for stores without a table.
     cdef Table nothing
     cdef Output spare
     cdef char* scratch
-    # By a hash of its name, which command it is.
+    # Hash table from command name to opcode.
     cdef uint64_t[PLACES_COUNT][3] names
     cdef int[PLACES_COUNT] ops
-    # What the table says of each; those behind `OPS_COUNT` only Python has.
+    # Command metadata by opcode. Opcodes from `OPS_COUNT` up are commands that only Python implements.
     cdef list entries, functions
     cdef frozenset quiet
     cdef int known
@@ -68,30 +68,30 @@ cdef class Core:
     cdef bint[KNOWN_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
     # Whether the command declares `Command.wants`.
     cdef bint[KNOWN_MAX_COUNT] wants_feature
-    # Of what has subcommands, which one is meant by which word; None for the others. Where the first key stands.
+    # For a command with subcommands, their opcodes by name; otherwise None.
     cdef list parts
-    # Which of `PART_NAMES` it is; 0 for none.
+    # Index in `SUBCOMMAND_NAMES`; 0 for none.
     cdef int[KNOWN_MAX_COUNT] part
     cdef int[KNOWN_MAX_COUNT] key_at
-    # Of what names several keys: the first, the last, and the step between them; 0 where no such rule says which they are.
+    # The first key, the last key and the step between keys; 0 if the keys do not follow such a rule.
     cdef int[KNOWN_MAX_COUNT][3] keys_at
-    # What may change how the connection's commands are run; what a transaction may hold.
+    # Whether it may change the session's state, has one key at a fixed position, and may be queued in a compiled transaction.
     cdef bint[KNOWN_MAX_COUNT] changes_session, has_slot, on_data
-    # Of what runs scripts: 1 more than the place of what finds them.
+    # For a script command, 1 + the index of its lookup function.
     cdef int[KNOWN_MAX_COUNT] runs_scripts
     cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op
-    # What a transaction is kept in next, and how many commands were that did not run yet.
+    # A transaction object for reuse, and the number of queued commands that have not run.
     cdef Queue spare_queue
     cdef int64_t queued
     cdef readonly FanOut fan_out
-    # What others are told in the place of the command that runs, where chance had a part in it; None for the command.
+    # The deterministic command to replicate in place of a random one; None to replicate the command itself.
     cdef list told
-    # Runs scripts without Python; None where there are none.
+    # Runs scripts without Python; None until Lua is started.
     cdef Programme programme
     cdef object explain
-    # Where batches wait for the end of the round (`gates.pxi`); None where none ever did.
+    # The queue in which batches wait for the end of the round (`reply_barrier.pxi`); None until first used.
     cdef Post post
-    # How often each took how long (`hypercache.resp.stats.histogram`), and all together; what was run since the clock was read last.
+    # Latency histogram (`hypercache.resp.stats.histogram`) and total time by opcode; the opcodes run since the clock was last read.
     cdef int64_t[KNOWN_MAX_COUNT][DURATIONS_COUNT] durations
     cdef int64_t[KNOWN_MAX_COUNT] total_ns
     cdef int[BATCH_COUNT] ran
@@ -117,13 +117,13 @@ cdef class Core:
         free(self.scratch)
 
     def serve(self, own, commands, simple, quiet):
-        """Run commands.
+        """Register the commands.
 
         Args:
-            own: HyperCache's own, by name: a plug-in may have replaced some.
-            commands: all that there are.
-            simple: the names of those that are not about keys, and answer at once like those that are.
-            quiet: those among them after which others are run as before.
+            own: the built-in commands by name; a plug-in may have replaced some.
+            commands: all commands.
+            simple: names of commands that have no keys but, like data commands, reply at once.
+            quiet: those of them that do not affect how later commands run.
         """
         cdef int place
         self.quiet = quiet
@@ -136,7 +136,7 @@ cdef class Core:
         self.known = OPS_COUNT
         self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = -2
         for entry in commands:
-            # In scripts, TIME is a usual command.
+            # In scripts, TIME is an ordinary command.
             is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in ALONE)
             if is_usual and not any(each is entry for each in self.entries) and self.known < KNOWN_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
                 self.know(self.known, entry, True)
@@ -167,17 +167,17 @@ cdef class Core:
                         self.known += 1
 
     cdef int take_part(self, int op, entry, bint is_own) except -1:
-        """Have a command run here that has no op of its own."""
+        """Enable the compiled implementation of a command that has no fixed opcode."""
         if is_own and entry.name in PART_NAMES:
             self.part[op] = PART_NAMES.index(entry.name)
         return 0
 
     cdef int part_of(self, int op, Argument* word) except -2:
-        """Return which subcommand is meant; -1 for one that Python runs."""
+        """Return a subcommand's opcode, or -1 if only the Python engine knows it."""
         return self.parts[op].get(PyBytes_FromStringAndSize(word.at, word.size).lower(), -1)
 
     cdef int know(self, int op, entry, bint runs) except -1:
-        """Have a command be found by its name."""
+        """Add a command to the name table."""
         cdef uint64_t[3] name
         cdef bytes text = entry.name.encode()
         cdef int place
@@ -190,12 +190,12 @@ cdef class Core:
         return self.describe(op, entry, runs)
 
     cdef int describe(self, int op, entry, bint runs) except -1:
-        """Keep what the table says of a command; where nothing has to be seen to around its function, that may run."""
+        """Cache a command's metadata. With `runs`, the engine may call its Python function directly."""
         self.entries[op] = entry
         if runs and not entry.runs_script and (entry.name == "time" or entry.name not in ALONE):
             self.functions[op] = entry.function
         self.changes_session[op], self.on_data[op] = entry.touches_session and entry.name not in self.quiet, entry.only_runs
-        # Of one stream that is read, the id comes last.
+        # When one stream is read, its key is second to last, before the id.
         self.key_at[op] = 3 if entry.runs_script else -2 if key_layout(op) == KEYS_STREAMS else entry.only_key or 1
         self.keys_at[op][0], self.keys_at[op][1], self.keys_at[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
         self.least[op], self.most[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
@@ -203,7 +203,7 @@ cdef class Core:
         self.wants_feature[op] = entry.wants is not None
         self.has_slot[op] = entry.only_key > 0
         self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes
-        # PFCOUNT is no write, and yet nothing for scripts that write nothing; a script that has published must not begin anew.
+        # PFCOUNT is not a write but is not allowed in read-only scripts. A script that has published must not be restarted.
         self.in_scripts[op] = "noscript" not in entry.flags and entry.name not in ("pfcount", "publish")
         if entry.touches_session and op >= OPS_COUNT and entry.name != "time":
             self.in_scripts[op] = False
@@ -213,12 +213,12 @@ cdef class Core:
 
     @property
     def stage(self):
-        """Where the last script was run that Python has not begun; None for nowhere."""
+        """The runtime of the last script that the core started, or None."""
         return None if self.programme is None else self.programme.stage
 
     def play(self, finders):
-        """Run scripts from now on: those that one of these functions finds, by its digest, its text, or as a function by its name."""
-        # Each world of Lua says so, and one may be made for the very script that is about to be played.
+        """Enable the script fast path, given lookup functions by digest, by source and by function name."""
+        # Every sandbox calls this, and one may be created for the very script that is about to run.
         if self.programme is None:
             self.programme = Programme(self, finders)
 
@@ -228,7 +228,7 @@ cdef class Core:
             self.post.hand_in()
 
     def allowed_by(self, rights):
-        """Return what rights say of each command: 1 where it may run, `IF_PREFIXED` where its keys decide, 0 where more does."""
+        """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""
         cdef int op
         if rights.mask is None:
             mask = bytearray(KNOWN_MAX_COUNT)
@@ -243,7 +243,7 @@ cdef class Core:
         return rights.mask
 
     def settle(self):
-        """Add the counts of what was run here to those of the commands; return how many that were."""
+        """Add the core's counters to the command statistics. Return the number of commands added."""
         cdef int op, place
         cdef int64_t calls, total = self.queued
         self.queued = 0
@@ -262,7 +262,7 @@ cdef class Core:
         return total
 
     cdef void note_ran(self) noexcept:
-        """Count what was run since the last call, each with the average of the time since then: a clock costs as much as a GET."""
+        """Record the commands run since the last call with their average duration. Reading the clock costs as much as a GET."""
         cdef int64_t now = monotonic_ns()
         cdef int64_t took
         cdef int at, place = 0
@@ -277,7 +277,7 @@ cdef class Core:
         self.since_ns = now
 
     cdef void note_one(self, int op, int64_t took) noexcept:
-        """Count a command by itself."""
+        """Record one command's duration."""
         cdef int place = 0
         while place < DURATIONS_COUNT - 1 and took >> 2 * place:
             place += 1
@@ -298,7 +298,7 @@ cdef class Core:
         return -1
 
     cdef Output take_output(self):
-        """Return where replies are gathered: memory that is used again, unless somebody gathers some already."""
+        """Return a reply buffer: the reusable one, or an empty one if that is in use."""
         cdef Output out = self.spare
         self.spare.at = NULL
         self.spare.size = self.spare.room = 0
@@ -313,11 +313,11 @@ cdef class Core:
 
 
 cdef inline void name_of(const char* text, size_t size, uint64_t* name) noexcept nogil:
-    """Return a name in capitals and its length, as numbers. Nothing but a letter becomes a capital letter."""
+    """Pack a name, in upper case, and its length into three words. Only letters map to upper-case letters."""
     cdef const uint8_t* at = <const uint8_t*>text
     name[1] = name[2] = 0
     if size >= 8:
-        # What was read already is read again, rather than what lies behind the end.
+        # Overlapping reads avoid reading past the end.
         name[0] = hc_read64(at)
         name[1] = hc_read64(at + size - 8)
         if size > 16:
@@ -328,7 +328,7 @@ cdef inline void name_of(const char* text, size_t size, uint64_t* name) noexcept
         name[0] = 0 if not size else <uint64_t>at[0] | <uint64_t>at[size >> 1] << 8 | <uint64_t>at[size - 1] << 16
     name[0] &= 0xDFDFDFDFDFDFDFDFULL
     name[1] &= 0xDFDFDFDFDFDFDFDFULL
-    # One bit of each letter is free.
+    # The length goes into the unused case bits.
     name[2] |= SIZES[size]
 
 

@@ -1,6 +1,6 @@
-# Transactions: the commands between MULTI and EXEC are kept as they were read, and run from there, however many there are.
+# Transactions: the commands between MULTI and EXEC are stored in parsed form and run from there.
 #
-# What is rare is left to `hypercache.resp.commands.server.transactions`, with all that was kept until then.
+# In rare cases the transaction moves, with its queued commands, to `hypercache.resp.commands.server.transactions`.
 
 cdef enum:
     QUEUE_FIRST_BYTES = 1024
@@ -10,17 +10,17 @@ cdef enum:
 
 @cython.final
 cdef class Queue:
-    """The commands of a client since MULTI, none of which Python has seen."""
+    """The commands that a client has queued since MULTI, unseen by Python."""
 
     cdef Core core
-    # Their arguments lie in `texts`, which may move: until they are run, the place there stands for the address.
+    # The arguments are stored in one buffer that may move. Until EXEC, their pointers hold offsets into it.
     cdef Reader reader
     cdef char* texts
     cdef size_t size, room
     cdef Request* requests
     cdef int count, requests_room
     cdef bint grows
-    # By which each of them may run.
+    # The permissions under which the commands were accepted.
     cdef object rights
 
     def __cinit__(self, Core core):
@@ -49,7 +49,7 @@ cdef class Queue:
         return found
 
     cdef int add(self, Request* request, Argument* a) except -1:
-        """Take a command."""
+        """Queue a command."""
         cdef size_t size = 0
         cdef int at
         cdef void* moved
@@ -78,7 +78,7 @@ cdef class Queue:
         return 0
 
     cdef void settle(self) noexcept:
-        """Have the arguments stand where they are: nothing comes any more."""
+        """Convert the argument offsets to pointers. No more commands may be added."""
         cdef int at
         for at in range(self.reader.first):
             self.reader.arguments[at].at = self.texts + <size_t>self.reader.arguments[at].at
@@ -90,7 +90,7 @@ cdef class Queue:
 
 
 cdef bint begin_queue(Engine engine, Request* request, Output* out) except -1:
-    """Run MULTI; False where Python must."""
+    """Run MULTI. Return False to fall back to Python."""
     cdef Core core = engine.core
     cdef Queue queue = core.spare_queue
     if request.count != 1 or engine.owns != NULL or engine.clustered or engine.session.tracking is not None:
@@ -112,7 +112,7 @@ cdef inline void count_here(Engine engine, int op) noexcept:
 
 
 cdef bint run_between(Engine engine, Request* request, Output* out) except -1:
-    """Keep a command that follows MULTI, or run EXEC; False where Python must."""
+    """Queue a command, or run EXEC or DISCARD. Return False to fall back to Python."""
     cdef Core core = engine.core
     cdef Queue queue = engine.queue
     cdef int op = request.op
@@ -152,7 +152,7 @@ cdef int forget_queue(Engine engine) except -1:
 
 
 cdef int tell_queue(Engine engine) except -1:
-    """Leave a transaction to Python: it goes on there."""
+    """Move the open transaction to Python."""
     cdef Queue queue = engine.queue
     session = engine.session
     engine.queue = session.transaction = None
@@ -163,7 +163,7 @@ cdef int tell_queue(Engine engine) except -1:
 
 
 cdef bint run_queue(Engine engine, Output* out) except -1:
-    """Run EXEC; False where Python must, and nothing has changed."""
+    """Run EXEC. Return False, with nothing changed, to fall back to Python."""
     cdef Core core = engine.core
     cdef Queue queue = engine.queue
     cdef Reader reader = engine.reader
@@ -224,7 +224,7 @@ cdef bint run_queue(Engine engine, Output* out) except -1:
 
 
 cdef int ask_python(Engine engine, Request* request, Output* out) except -1:
-    """Have a command's own function run, whose reply cannot come later here."""
+    """Call a queued command's Python function. It cannot defer its reply here."""
     cdef Core core = engine.core
     cdef int op = request.op
     cdef int64_t now, took

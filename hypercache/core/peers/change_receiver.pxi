@@ -1,12 +1,12 @@
-# Records that a member tells of, and the answers to that, taken off a link; `hypercache.replication.stream.handler` and
-# `hypercache.changes.apply` have the same in Python, and do what is rare.
+# Receives replicated records and their acks. `hypercache.replication.stream.handler` and `hypercache.changes.apply` are the Python
+# equivalent and handle the rare cases.
 
 from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
 
 cdef enum:
     SET_OPERATION = 1
     RECORDS_OPERATION = 6
-    # Operation, lengths of the store's name, of key and value, time to live.
+    # Operation, lengths of store name, key and value, and TTL.
     REPLICATE_HEAD_BYTES = 18
 
 cdef double UNANSWERED_SECONDS = ANSWERS_DELAY_SECONDS
@@ -15,7 +15,7 @@ cdef size_t UNANSWERED_COUNT = JOINT_ANSWERS_COUNT
 
 @cython.final
 cdef class Target:
-    """The store that a link's records go to, and on what terms (`hypercache.changes.apply.Applier.open_run`)."""
+    """The store that receives a link's records, and its acceptance limits (`hypercache.changes.apply.Applier.open_run`)."""
 
     cdef bytes name
     cdef object keyspace, store, has_room
@@ -23,7 +23,7 @@ cdef class Target:
     cdef int64_t skew_ms
 
     cdef bint takes(self, const uint8_t* name, size_t size, int64_t now_ms) except -1:
-        """Say whether the terms of the last message hold for another one: the store is the same, and has no bound."""
+        """Return whether this target is valid for another message: the store is the same and has no memory limit."""
         cdef Table table = self.table
         if not is_named(self.name, name, size) or not table.direct or table.limit or table.memory is None or table.memory.bound:
             return False
@@ -35,7 +35,7 @@ cdef class Target:
 
 
 cdef Target target_for(PeerLine line, const uint8_t* head):
-    """Return where the records of a message go; None where that is for Python."""
+    """Return the target for a message's records, or None to fall back to Python."""
     cdef Target target = line.target
     if target is not None and target.takes(head + REPLICATE_HEAD_BYTES, head[1], line.now_ms):
         return target
@@ -51,14 +51,14 @@ cdef Target target_for(PeerLine line, const uint8_t* head):
 
 
 cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
-    """Put records into their store. Where some are for Python, so is the message: it finds the others taken."""
+    """Apply a message's records. If any needs Python, the whole message falls back; Python skips those already applied."""
     cdef const uint8_t* at = frame.body
     cdef const uint8_t* told
     cdef Target target
     if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or at[0] != RECORDS_OPERATION or hc_u32(at + 2):
         return False
     told = at + REPLICATE_HEAD_BYTES + at[1]
-    # One that tells of nothing asks for answers.
+    # A message without records requests acks.
     if hc_u32(at + 6) <= RUN_HEAD_BYTES or frame.size != <size_t>(told - at) + hc_u32(at + 6):
         return False
     target = target_for(line, at)
@@ -70,7 +70,7 @@ cdef bint take_replicate_data(PeerLine line, Frame* frame) except -1:
 
 
 cdef int answer_jointly(PeerLine line, uint32_t number) except -1:
-    """Have a request answered whose records were taken (`hypercache.replication.stream.batched_acks`)."""
+    """Queue the ack for a request whose records were applied (`hypercache.replication.stream.batched_acks`)."""
     if not line.unanswered.size:
         line.unanswered_since = line.now
     hc_put32(<uint8_t*>room_in(&line.unanswered, 4), number)
@@ -83,7 +83,7 @@ cdef int answer_jointly(PeerLine line, uint32_t number) except -1:
 
 
 cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
-    """Take a SET of a base peer that is no member: it is a write of this node."""
+    """Apply a SET from a base peer that is not a member, as a local write."""
     cdef const uint8_t* at = frame.body
     cdef Argument name, key, value
     cdef uint64_t life
@@ -119,7 +119,7 @@ cdef bint take_base_set(PeerLine line, Frame* frame) except -1:
 
 
 cdef bint take_records_taken(PeerLine line, Frame* frame) except -1:
-    """Give all who have told of these records the answer that they were taken."""
+    """Handle a batched ack: complete each listed request with success."""
     cdef size_t at
     cdef uint32_t number
     if frame.flags or frame.size % 4:

@@ -1,8 +1,8 @@
-# What has changed in a table, told to the members that hold it: from the journal to their sockets.
+# Replication fast path: sends a table's changes from the journal directly to the replicas' sockets.
 #
-# That is so while nothing else is to be done about a change (`hypercache.replication.stream.replicator.RingReplicator.plan_for`). What is told
-# stands in each member's window like any message of its feed, so whatever goes wrong with it is Python's. `hypercache.replication.stream.replicator`
-# and `hypercache.replication.stream.feed` are the specification.
+# It is used while a change needs no other processing (`hypercache.replication.stream.replicator.RingReplicator.plan_for`). Each
+# message enters the replica's send window like any other, so Python handles all failures.
+# `hypercache.replication.stream.replicator` and `hypercache.replication.stream.feed` are the reference implementation.
 
 from hypercache.limits import REPLICATION_RUN_BYTES
 
@@ -12,10 +12,10 @@ cdef size_t TOLD_VALUE_BYTES = AMENDED_VALUE_MIN_BYTES
 
 @cython.final
 cdef class Listener:
-    """A member that is told. It is called with the answers, like the sink that it stands for.
+    """Sends changes to one replica. Also the sink for its responses.
 
     Args:
-        peer: its `hypercache.replication.stream.peer_feed.PeerFeed`.
+        peer: the replica's `hypercache.replication.stream.peer_feed.PeerFeed`.
     """
 
     cdef Sender line
@@ -24,7 +24,7 @@ cdef class Listener:
     cdef Py_ssize_t window_count, window_bytes
     cdef double timeout
     cdef bint backs_off
-    # The message that is made for it, and the keys in that.
+    # The message being built for it, and the keys in that message.
     cdef Run run
     cdef list keys
 
@@ -37,14 +37,14 @@ cdef class Listener:
         self.answered(number, answer)
 
     cdef bint acknowledge(self, uint32_t number) except -1:
-        """Take the member's success at a request; False where more may follow from that than room in the window."""
+        """Remove an acknowledged request from the window. Return False if Python must do more than that."""
         if not self.plans or self.backs_off:
             return False
         self.feed.unanswered_bytes -= self.window.pop(number).size
         return True
 
     cdef bint takes(self, size_t size) except -1:
-        """Say whether it can be sent so long a payload, and has room for more then: else it must be prompted for answers."""
+        """Return True if `size` bytes fit without filling the window. Otherwise the Python path must request acks."""
         if len(self.window) + 1 >= self.window_count or self.feed.unanswered_bytes + size >= self.window_bytes:
             return False
         return size <= self.line.carried[REPLICATE_DATA] and self.line.may_ask() and self.line.outgoing.writable
@@ -52,16 +52,16 @@ cdef class Listener:
 
 @cython.final
 cdef class Plan:
-    """Who is told of one store's changes.
+    """The replicas that get one store's changes.
 
     Args:
-        listeners: by their ids.
-        targets: by slot, the ids of those that hold it; None where all hold all.
+        listeners: their senders by node id.
+        targets: the node ids by slot; None if every node has every slot.
     """
 
     cdef object store, replicas, targets
     cdef dict listeners
-    # Those for whom a message is made: where all hold all, one for all.
+    # The senders that build a message. If every node has every slot, one message serves all.
     cdef list made_for
 
     def __cinit__(self, store, dict listeners not None, targets):
@@ -71,15 +71,15 @@ cdef class Plan:
 
 @cython.final
 cdef class Teller:
-    """Tells members of changes, where it can.
+    """Sends changes to replicas whenever the fast path applies.
 
     Args:
-        stores: all of the node, by name.
-        changes: its `hypercache.changes.dispatcher.Changes`, which keeps the plans.
-        plan_for: returns the `Plan` of a table; None where there can be none now.
+        stores: the node's stores by name.
+        changes: the node's `hypercache.changes.dispatcher.Changes`, which caches the plans.
+        plan_for: returns a table's `ReplicationPlan`, or None if the fast path does not apply now.
         traced: the changed keys that are traced.
-        deletion_of: as `hypercache.changes.message_builder` has it.
-        make_change, make_keys, make_sent: the classes of what stands in a window: `Change`, `Alike` and `Sent`.
+        deletion_of: as in `hypercache.changes.message_builder`.
+        make_change, make_keys, make_sent: the classes of window entries: `Change`, `Alike` and `Sent`.
     """
 
     cdef dict plans, stores
@@ -91,7 +91,7 @@ cdef class Teller:
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
     cpdef tell(self, Table table):
-        """Tell what a table's journal has, as far as that can be."""
+        """Send as much of a table's journal as possible."""
         cdef Plan plan
         cdef dict dirty = table.dirty
         cdef list keys, left
@@ -103,7 +103,7 @@ cdef class Teller:
             if plan is None:
                 return
             self.plans[table] = plan
-        # Of the others the deadline alone has changed.
+        # For the other keys, only the deadline changed.
         left = keys = [key for key, follows in dirty.items() if not follows]
         if len(keys) == len(dirty):
             dirty.clear()
@@ -117,7 +117,7 @@ cdef class Teller:
                 dirty[key] = 0
 
     cpdef bint has_left(self, Table told) except -1:
-        """Say whether there is something for Python: a command may have changed other stores than its own."""
+        """Return whether changes remain for Python. A command may also have changed other stores."""
         if told.received or told.lapsed or not self.plans or self.traced.held:
             return True
         for store in self.stores.values():
@@ -126,7 +126,7 @@ cdef class Teller:
         return False
 
     cpdef list tell_keys(self, Plan plan, Table table, list keys, change):
-        """Tell of keys that were set or deleted; return those that must be told by themselves, or for which there is no room."""
+        """Send keys that were set or deleted. Return those that need their own message or do not fit in the window."""
         cdef list left = []
         cdef Py_ssize_t at = 0, end
         while at < len(keys):
@@ -137,7 +137,7 @@ cdef class Teller:
         return left
 
     cdef Py_ssize_t tell_some(self, Plan plan, Table table, list keys, Py_ssize_t first, change, list left) except -1:
-        """Send each member one message of the next keys; return where the first one stands that was not told."""
+        """Send each replica one message with the next keys. Return the index of the first unsent key."""
         cdef Listener listener
         cdef Py_ssize_t at = first
         cdef bint is_full = False
@@ -159,7 +159,7 @@ cdef class Teller:
                     return first
             for listener in plan.made_for:
                 if listener.run.count and not self.send(plan, listener, change):
-                    # To hear of a key twice does no harm.
+                    # Sending a key twice is harmless.
                     return first
             return at
         finally:
@@ -168,7 +168,7 @@ cdef class Teller:
                 memset(&listener.run, 0, sizeof(Run))
 
     cdef bint add(self, Listener listener, Plan plan, Table table, bytes key, change, list left) except -1:
-        """Add a key to a member's message, unless it must be told by itself; return whether that is full."""
+        """Add a key to a replica's message, unless it needs its own. Return whether the message is full."""
         if tell_one(&listener.run, plan.store, table, key, change, TOLD_VALUE_BYTES, self.deletion_of):
             listener.keys.append(key)
         else:
@@ -176,7 +176,7 @@ cdef class Teller:
         return is_run_full(&listener.run)
 
     cdef bint send(self, Plan plan, Listener maker, change) except -1:
-        """Send a message to whom it was made for; False where no number could be had."""
+        """Send a message to its recipients. Return False if no request number is available."""
         cdef Listener listener
         cdef Sender line = maker.line
         cdef size_t size = payload_bytes(&maker.run), begin = line.whole
@@ -203,12 +203,12 @@ cdef class Teller:
 
 
 cdef inline size_t payload_bytes(Run* run) noexcept:
-    """Return how long the payload of a run's request is, which names the store once more."""
+    """Return the payload size of a batch's request, which contains the store name twice."""
     return NUMBERED_BYTES + REPLICATE_HEAD_BYTES + 2 * run.head.size - RUN_HEAD_BYTES + run.gone.size + run.records.size
 
 
 cdef int add_records_request(Output* out, Run* run) except -1:
-    """Add the ReplicateData of a run (`hypercache.changes.message_builder.records_request`)."""
+    """Append the ReplicateData message for a batch (`hypercache.changes.message_builder.records_request`)."""
     cdef uint8_t* at = <uint8_t*>room_in(out, REPLICATE_HEAD_BYTES)
     memset(at, 0, REPLICATE_HEAD_BYTES)
     at[0], at[1] = RECORDS_OPERATION, <uint8_t>run.head.at[0]

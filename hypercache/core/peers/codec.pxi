@@ -1,7 +1,6 @@
-# Messages encoded and decoded by their declarations (`hypercache.wire.kinds`), those of plug-ins too.
+# Message codec driven by the message declarations (`hypercache.wire.kinds`), including those of plug-ins.
 #
-# `hypercache.wire.codegen` has the same in Python. Whatever is wrong or unusual with a message or its bytes is left to that, which says
-# what it is.
+# `hypercache.wire.codegen` is the Python equivalent. Invalid or unusual input falls back to it, and it reports the error.
 
 cdef extern from "Python.h":
     object PyInstanceMethod_New(object function)
@@ -12,7 +11,7 @@ cdef enum:
     NUMBER_PART, FLAG_PART, RESERVED_PART, FIXED_PART, ANNOUNCING_PART, BLOB_PART, TEXT_PART, SHORT_TEXT_PART, REST_PART, ENTRIES_PART
 
 cdef enum:
-    # Python copies a longer field less often.
+    # Python makes fewer copies of a longer field.
     LONG_FIELD_BYTES = 1 << 16
     PARTS_MAX_COUNT = 64
     MESSAGE_FIRST_BYTES = 1000
@@ -26,20 +25,20 @@ cdef dict _PART_KINDS = {
 cdef struct LayoutPart:
     int kind
     size_t size
-    # Of a part whose size the declaration gives, where it stands; of another, which part announces its length or count.
+    # For a fixed-size field, its offset. Otherwise the index of the field that holds its length or count.
     size_t place
 
 
 @cython.final
 cdef class Layout:
-    """The declaration of one class of messages, or of entries. Raises ValueError for one that is left to Python.
+    """Codec for one message or entry class. Raises ValueError if only Python supports the declaration.
 
     Args:
         make: the class.
-        parts: its parts, without a trailing flag.
-        trails: whether it has one: its version 0x02 frames are for Python.
-        entries: returns the layout of a class of entries; None where it has none.
-        in_python: the same functions in Python, by name.
+        parts: its fields, without a trailing flag.
+        trails: whether it has a trailing flag; Python then handles its version 0x02 frames.
+        entries: returns the layout of an entry class, or None.
+        in_python: the Python fallbacks by function name.
     """
 
     cdef object make
@@ -54,7 +53,7 @@ cdef class Layout:
         cdef LayoutPart* part
         cdef dict announced = {}
         if len(parts) > PARTS_MAX_COUNT or any([type(each).__name__ not in _PART_KINDS for each in parts]):
-            raise ValueError("too many parts, or one of another kind")
+            raise ValueError("too many fields, or a field of an unsupported kind")
         self.make, self.type, self.in_python = make, make.TYPE, dict(in_python)
         self.trails = trails
         self.names = [intern(each.name) for each in parts]
@@ -73,12 +72,12 @@ cdef class Layout:
             if part.kind == ENTRIES_PART:
                 self.entries[self.count] = entries(each.entry)
                 if self.entries[self.count] is None:
-                    raise ValueError("its entries are Python's")
+                    raise ValueError("the entry class has no compiled layout")
             self.count += 1
 
     @staticmethod
     def method(function):
-        """Return what a class can have as a method: it is called with the message."""
+        """Wrap a function so that it binds as a method of a message class."""
         return PyInstanceMethod_New(function)
 
     # Encoding
@@ -89,13 +88,13 @@ cdef class Layout:
         return self.in_python["encode_payload"](message) if payload is None else payload
 
     def encode_frame(self, message):
-        """Return a whole version 0x01 frame."""
+        """Return a complete version 0x01 frame."""
         frame = self.encoded(message, FRAME_HEAD_BYTES)
         return self.in_python["encode_frame"](message) if frame is None else frame
 
     cdef bytes encoded(self, message, size_t head):
-        """Return a payload, behind a frame's header where there is room for one; None where that is for Python."""
-        # A kilobyte is had faster than what replies begin with.
+        """Return the payload, preceded by a frame header if `head` is not 0. Return None to fall back to Python."""
+        # 1 kB is faster to allocate than the initial size of a reply buffer.
         cdef Output out = Output(<char*>malloc(MESSAGE_FIRST_BYTES), head, MESSAGE_FIRST_BYTES)
         cdef uint8_t* frame
         if out.at == NULL:
@@ -114,7 +113,7 @@ cdef class Layout:
             free(out.at)
 
     cdef bint write(self, message, Output* out) except -1:
-        """Add a message; False where that is for Python."""
+        """Append a message. Return False to fall back to Python."""
         cdef size_t begin = out.size
         cdef LayoutPart* part
         cdef int at
@@ -176,7 +175,7 @@ cdef class Layout:
     # Decoding
 
     def read_entry(self, data, Py_ssize_t at):
-        """Return the entry at a place, and where it ends."""
+        """Return the entry at an offset, and its end."""
         cdef size_t end = at
         if type(data) is bytes and 0 <= at <= PyBytes_GET_SIZE(data):
             entry = self.read(<const uint8_t*>PyBytes_AS_STRING(data), &end, PyBytes_GET_SIZE(data))
@@ -185,7 +184,7 @@ cdef class Layout:
         return self.in_python["read_entry"](data, at)
 
     def decode_payload(self, payload):
-        """Return the message that a payload holds."""
+        """Decode a payload into a message."""
         cdef size_t at = 0
         if type(payload) is bytes:
             message = self.read(<const uint8_t*>PyBytes_AS_STRING(payload), &at, PyBytes_GET_SIZE(payload))
@@ -194,7 +193,7 @@ cdef class Layout:
         return self.in_python["decode_payload"](payload)
 
     cdef object read(self, const uint8_t* data, size_t* cursor, size_t end):
-        """Return the message at the cursor, which moves behind it; None where the bytes up to the end hold none."""
+        """Decode the message at the cursor and advance it. Return None if the bytes are invalid or incomplete."""
         cdef const uint8_t* fixed = data + cursor[0]
         cdef list fields = [], entries
         cdef LayoutPart* part
@@ -242,7 +241,7 @@ cdef class Layout:
         return self.make(*fields)
 
     cdef object read_extended(self, const uint8_t* payload, size_t size, extended, extension):
-        """Return the event of a version 0x02 payload that has a number, and a stamp perhaps; None for any other."""
+        """Decode a version 0x02 payload with a request number and an optional stamp into an event. Return None for any other."""
         cdef size_t at = NUMBERED_BYTES
         if size < NUMBERED_BYTES or self.trails:
             return None
@@ -256,12 +255,13 @@ cdef class Layout:
         message = self.read(payload, &at, size)
         return None if message is None else extended(message, head, size)
 
-    # Runs of frames
+    # Batches of frames
 
     def scan(self, bytes data not None, size_t at, size_t limit, append, extended=None, extension=None):
-        """Decode sound frames of this type, with payloads up to a limit; return where the first other one begins.
+        """Decode consecutive valid frames of this type with payloads up to `limit`. Return the offset of the first other frame.
 
-        They are of version 0x02 where the classes of events and extensions are given, else of 0x01. ``append`` takes each.
+        Each result is passed to ``append``. The frames are version 0x02 if the event and extension classes are given, otherwise
+        0x01.
         """
         cdef size_t end = PyBytes_GET_SIZE(data), length, cursor
         cdef const uint8_t* frame
@@ -284,7 +284,7 @@ cdef class Layout:
         return at
 
     def open_run(self, list frames not None, Py_ssize_t at, append, extended, extension):
-        """Do as `scan` with version 0x02 frames that came through layers, (type, payload) each; return the place of the first other."""
+        """Like `scan`, for version 0x02 (type, payload) pairs from the frame layers. Return the index of the first other frame."""
         while 0 <= at < len(frames) and type(frames[at]) is tuple:
             kind, payload = <tuple>frames[at]
             if kind != self.type or type(payload) is not bytes:
@@ -298,7 +298,7 @@ cdef class Layout:
 
 
 cdef inline bint put_part(char* fixed, LayoutPart* part, uint64_t number) noexcept nogil:
-    """Write a number into its place; False where it does not fit."""
+    """Write a number into a fixed-size field. Return False if it does not fit."""
     cdef size_t at
     for at in range(part.size):
         fixed[part.place + part.size - 1 - at] = <char>number

@@ -1,4 +1,4 @@
-# Durations by their buckets; `hypercache.net.histogram` has the same in Python.
+# Latency histogram. `hypercache.net.histogram` is the Python equivalent.
 
 from libc.math cimport ldexp
 
@@ -11,18 +11,18 @@ cdef double[BOUNDS_COUNT] BOUNDS = LATENCY_BOUNDS_SECONDS
 
 
 cdef class Durations:
-    """What is kept of durations, in seconds."""
+    """Histogram of durations in seconds, with their moving average, maximum and sum."""
 
     cdef readonly double average_seconds, slowest_seconds, total_seconds
     cdef int64_t[BOUNDS_COUNT + 1] buckets
 
     @property
     def counts(self):
-        """How many were as long as each bound, and longer than the one before; at last those beyond all."""
+        """The count per bucket. Upper bounds are inclusive, and the last bucket is unbounded."""
         return self.buckets
 
     def record(self, double seconds, int64_t count=1):
-        """Record ``count`` durations of as many seconds each."""
+        """Record ``count`` durations of ``seconds`` each."""
         self.note(seconds, count)
 
     @cython.final
@@ -41,5 +41,5 @@ cdef class Durations:
         if count == 1:
             self.average_seconds = (self.average_seconds + seconds) / 2
         else:
-            # Of 2,000 halvings nothing is left.
+            # After 2,000 halvings the old average has vanished.
             self.average_seconds = seconds + ldexp(self.average_seconds - seconds, -<int>min(count, <int64_t>2000))

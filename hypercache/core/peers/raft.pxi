@@ -1,5 +1,5 @@
-# Raft's frequent messages, from the link to the driver and back; `hypercache.net.peers.dispatcher` and `hypercache.net.peers.responder` have the same
-# in Python.
+# Fast path for frequent Raft messages between a link and the driver. `hypercache.net.peers.dispatcher` and
+# `hypercache.net.peers.responder` are the Python equivalent.
 
 from hypercache.limits import PENDING_ANSWERS_MAX_COUNT
 
@@ -8,7 +8,7 @@ cdef Py_ssize_t PROMISES_MAX_COUNT = PENDING_ANSWERS_MAX_COUNT
 
 @cython.final
 cdef class Promise:
-    """The answer to a request, which comes later. It is called back like a Deferred, and leaves with the line's next `flush`."""
+    """A deferred response. It is fired like a Deferred and sent with the connection's next `flush`."""
 
     cdef PeerLine line
     cdef uint8_t type
@@ -16,7 +16,7 @@ cdef class Promise:
     cdef int64_t since_ns
 
     def callback(self, answer):
-        """Answer, unless that was done."""
+        """Send the response. Later calls are ignored."""
         cdef PeerLine line = self.line
         if line is None:
             return
@@ -26,7 +26,7 @@ cdef class Promise:
         if not line.put(answer, IS_NUMBERED | IS_REPLY, self.exchange):
             line.link.answer(answer, self.type, self.exchange)
         if not (line.peer.reading and line.peer.usable):
-            # The link may have waited for this: to read on, or to end behind it.
+            # The link may be waiting for this response to resume reading or to close.
             line.send(True)
             line.peer.answered()
 
@@ -40,7 +40,7 @@ cdef inline bint is_raft_answer(uint8_t type) noexcept:
 
 
 cdef object message_in(PeerLine line, Frame* frame):
-    """Return the message of a frame; None where it holds none."""
+    """Decode a frame's message, or return None if it is invalid."""
     cdef size_t at = 0
     layout = line.layouts.get(frame.type)
     if layout is None:
@@ -49,10 +49,10 @@ cdef object message_in(PeerLine line, Frame* frame):
 
 
 cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
-    """Give a request to its handler, with the promise of an answer (`hypercache.raft_driver.links.RaftHandler.take`)."""
+    """Pass a request to its handler with a promise for the response (`hypercache.raft_driver.links.RaftHandler.take`)."""
     cdef Promise promise
     handler = line.handler_for(frame.type)
-    # The one at which reading stops is for Python.
+    # Python handles the request that reaches the limit and pauses reading.
     if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or line.answering.later >= PROMISES_MAX_COUNT - 1:
         return False
     message = message_in(line, frame)
@@ -65,7 +65,7 @@ cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
     try:
         answer = handler.take(line.peer, message, promise)
     except Exception:
-        # A handler's bug is its own; the peer hears that there was one.
+        # A handler's bug must not break the link: the peer gets an internal error.
         answer = line.answering.internal_error(frame.type)
     if answer is not None and answer is not promise:
         promise.callback(answer)
@@ -73,7 +73,7 @@ cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
 
 
 cdef bint take_raft_answer(PeerLine line, Frame* frame) except -1:
-    """Give an answer to who waits for it."""
+    """Pass a response to the sink of its request."""
     message = message_in(line, frame) if frame.flags == IS_NUMBERED | IS_REPLY else None
     sink = None if message is None else line.sink_of(frame.exchange, frame.type, line.now)
     if sink is None:

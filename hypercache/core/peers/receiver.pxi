@@ -1,18 +1,18 @@
-# Frames of other nodes: found, checked, and some of them seen to, without a step in Python.
+# Peer receive fast path: parses and verifies frames, and handles the frequent message types without entering Python.
 #
-# A link that is plain (no layer works on its frames) hands over what it reads, or has its socket served by the door. Whatever
-# `PeerLine.take` does not take goes to Python in its place: other types, rarer extensions, damaged frames, what comes before the
-# peer is a member. `hypercache.wire.decoder` and `hypercache.net.peers.dispatcher` are the specification.
+# A link without frame layers passes its input here, or has the event loop read its socket. Frames that `PeerConnection.handle`
+# declines go to Python in order: other types, rare extensions, damaged frames, and everything before the peer is a member.
+# `hypercache.wire.decoder` and `hypercache.net.peers.dispatcher` are the reference implementation.
 #
-# To have another type of message taken here:
-# 1. Give its type a name in the enum of `sending.pxi`, and a branch in `PeerLine.is_taken` and in `PeerLine.take`.
-# 2. The branch calls a function of one's own, `bint take_something(PeerLine line, Frame* frame) except -1`. It has the message's body
-#    in `frame` and may answer as a `Sender`. It returns False where the message is for Python; then nothing may have been done.
+# To handle another message type here:
+# 1. Add its type to the enum in `sender.pxi`, and a branch to `PeerConnection.has_fast_path` and `PeerConnection.handle`.
+# 2. In that branch, call a new function `bint handle_x(PeerConnection conn, Frame* frame) except -1`. It finds the body in `frame`
+# and may respond through `Sender`. It returns False, with nothing done, to fall back to Python.
 
 from hypercache.limits import LARGE_REPLY_BYTES
 
 cdef enum:
-    # So much more than the rest of a frame is read with it.
+    # Buffer space for the data that arrives with the end of a frame.
     BESIDE_BYTES = 1 << 16
 
 cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES
@@ -20,50 +20,50 @@ cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES
 
 cdef struct Frame:
     uint8_t type
-    # Of the extension: which fields it has, and these; what is not there is 0. Others than these have no frame that is taken here.
+    # The extension's flags and fields; absent fields are 0. Frames with other extension fields go to Python.
     uint8_t flags
     uint32_t exchange
     uint64_t hlc, origin
-    # The message itself.
+    # The message body.
     const uint8_t* body
     size_t size
-    # With header and extension.
+    # Total size, including header and extension.
     size_t length
 
 
 @cython.final
 cdef class PeerLine(Sender):
-    """Takes what comes over a link to a member, or from a base peer, of which SETs alone are taken.
+    """Receives frames from a member, or SETs from a base peer.
 
     Args:
-        link: the link, as `hypercache.net.peers.fast_path.Taking` shows it.
+        link: the link's adapter from `hypercache.net.peers.fast_path`.
     """
 
     cdef object answering, unsealer, handler_for
     cdef dict layouts
-    # Makes a CommandReply; the answer to records that were taken, and its frame for a base peer.
+    # The CommandReply class, the success response for applied records, and its frame for a base peer.
     cdef object reply, success
     cdef bytes success_frame
     cdef uint8_t version
-    # What a base peer's SETs go to, and by which name, until Python has had a say; None where it must be asked.
+    # The table and store name for a base peer's SETs, cached until Python next runs; otherwise None.
     cdef Table table
     cdef bytes store
-    # What has run the last commands, and where the last records went; None where Python must be asked.
+    # The executor of the last commands and the target of the last records; None if Python must look them up.
     cdef Desk desk
     cdef Target target
-    # Who has read what is being taken; None where that was Python.
+    # The event loop that read the current input; None if Python read it.
     cdef Door door
-    # By type, the longest payload that is taken.
+    # Maximum accepted payload size by type.
     cdef uint32_t[256] longest
-    # When it was read: Unix milliseconds, and by the reactor's clock.
+    # Time of the read: Unix milliseconds, and reactor time.
     cdef int64_t now_ms
     cdef double now
-    # Whether nothing was left to Python: in this read, and since the link last said that frames may be taken.
+    # Whether no frame has gone to Python: in this read, and since the link last enabled the fast path.
     cdef bint calm, is_heard
-    # The beginning of a frame whose rest is to come, and how long it is whole.
+    # The start of an incomplete frame, and the frame's total size.
     cdef char* held
     cdef size_t held_size, held_room, needed
-    # The messages that were taken last and are not counted yet: their type, how many they are, and when the first was begun.
+    # Handled messages not yet in the metrics: their type, their number, and when the first was started.
     cdef uint8_t taken_type
     cdef int taken_count
     cdef int64_t since_ns
@@ -81,16 +81,16 @@ cdef class PeerLine(Sender):
         free(self.held)
 
     def feed(self, bytes data not None, int64_t now_ms):
-        """See to what was read.
+        """Process received data.
 
         Args:
             data: the bytes.
-            now_ms: when that was, Unix milliseconds.
+            now_ms: time of the read in Unix milliseconds.
         """
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
     cdef int receive_sealed(self, char* data, size_t size, int64_t now_ms) except -1:
-        """See to what the door has read, where it must be verified first."""
+        """Verify the seals on data that the event loop has read, then process it."""
         cdef size_t verified, at = open_seals(self.unsealer, data, size, &verified)
         if verified:
             self.receive(data, verified, now_ms)
@@ -100,7 +100,7 @@ cdef class PeerLine(Sender):
         return 0
 
     cdef bint hears(self) except -1:
-        """Take note that something was read; return whether its frames may be taken."""
+        """Record that data was received. Return whether the fast path may handle its frames."""
         self.now = self.peer.last_heard = self.seconds()
         if self.is_heard and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
@@ -109,7 +109,7 @@ cdef class PeerLine(Sender):
         return hears
 
     cdef int leave(self, const char* data, size_t size) except -1:
-        """Have Python see to some bytes."""
+        """Pass data to Python."""
         self.calm = self.is_heard = False
         self.peer.receive(PyBytes_FromStringAndSize(data, size))
         return 0
@@ -124,7 +124,8 @@ cdef class PeerLine(Sender):
             data, size = self.held, self.held_size
         hears = self.hears()
         if not hears and not was_held:
-            # A frame that Python has begun it gets whole, by header and rest, and no more: reads seldom end with a frame.
+            # Give Python only what completes its current frame, first the header and then the rest: reads seldom end at a frame
+            # boundary.
             for _ in range(2):
                 used = self.link.lacking()
                 if not 0 < used < size:
@@ -154,11 +155,11 @@ cdef class PeerLine(Sender):
         return 0
 
     cdef int hold(self, const char* data, size_t size) except -1:
-        """Keep the beginning of a frame."""
+        """Buffer part of an incomplete frame."""
         cdef size_t room
         cdef char* held
         if self.held_size + size > self.held_room:
-            # Of a long frame no more is taken than comes.
+            # Grow with the data received rather than trust the announced size.
             room = max(self.held_size + size, min(self.needed + BESIDE_BYTES, 2 * self.held_room))
             held = <char*>realloc(self.held, room)
             if held == NULL:
@@ -169,7 +170,7 @@ cdef class PeerLine(Sender):
         return 0
 
     cdef size_t run(self, const char* data, size_t size) except? 0xFFFFFFFF:
-        """See to all whole frames; return where the first begins whose rest is to come."""
+        """Process all complete frames. Return the offset of the first incomplete one."""
         cdef Frame frame
         cdef size_t at = 0, begin
         cdef int status = WHOLE
@@ -190,7 +191,7 @@ cdef class PeerLine(Sender):
             if status == MORE and self.is_taken(frame.type):
                 self.needed = frame.length
                 break
-            # What is for others goes there together.
+            # Pass consecutive frames to Python in one call.
             while status == WHOLE:
                 at += frame.length
                 if at == size:
@@ -204,14 +205,14 @@ cdef class PeerLine(Sender):
             self.leave(data + begin, at - begin)
             self.since_ns = monotonic_ns()
             if at < size and not self.hears():
-                # Python does not wait for the end of it.
+                # The fast path is now off, so Python gets the rest.
                 self.leave(data + at, size - at)
                 return size
         self.settle()
         return at
 
     cdef int read(self, const char* data, size_t size, Frame* frame) except -2:
-        """Look at the frame that begins there; return whether it is `WHOLE`, `MORE` is to come, or it is `ODD`: its type is known but there."""
+        """Parse one frame. Return PARSE_COMPLETE or PARSE_INCOMPLETE with `frame.type` set, or PARSE_UNUSUAL."""
         cdef const uint8_t* at = <const uint8_t*>data
         cdef size_t length, head
         if size < FRAME_HEAD_BYTES or hc_u32(at) != MAGIC or at[4] != self.version:
@@ -224,7 +225,7 @@ cdef class PeerLine(Sender):
         if size < frame.length:
             return MORE
         if not self.is_taken(frame.type):
-            # Python looks at the rest.
+            # Python checks the rest.
             return WHOLE
         if crc32_of(at + FRAME_HEAD_BYTES, length) != hc_u32(at + 10):
             return ODD
@@ -253,7 +254,7 @@ cdef class PeerLine(Sender):
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_answer(type)
 
     cdef bint take(self, Frame* frame) except -1:
-        """See to a message; False where that is for Python, and nothing was done."""
+        """Handle a message. Return False, with nothing done, to fall back to Python."""
         if self.version == BASE:
             return take_base_set(self, frame)
         if frame.flags & ~(IS_NUMBERED | IS_REPLY | IS_STAMPED):
@@ -269,7 +270,7 @@ cdef class PeerLine(Sender):
         return take_raft_request(self, frame) if is_raft_request(frame.type) else take_raft_answer(self, frame)
 
     cdef int tell(self, sink, uint32_t number, answer) except -1:
-        """Give an answer to who waits for it."""
+        """Pass a response to its sink."""
         try:
             sink(number, answer)
         except Exception:
@@ -277,18 +278,18 @@ cdef class PeerLine(Sender):
         return 0
 
     cdef int note_change(self, Table table) except -1:
-        """Have others hear of what a message has changed in a table, if they want to."""
+        """Schedule replication and notification of a table's changes, if it has any."""
         if not (table.dirty or table.received or table.lapsed):
             return 0
         if self.door is not None:
             return self.door.note_change(table, self.link)
-        # The answers leave with what that makes.
+        # The responses are sent together with the resulting messages.
         self.calm = False
         self.link.changed()
         return 0
 
     cdef int settle(self) except -1:
-        """Send the answers to what was taken, and count it."""
+        """Send the responses to the handled messages and update the metrics."""
         if self.table is not None:
             table, self.table = self.table, None
             self.note_change(table)
@@ -303,7 +304,7 @@ cdef class PeerLine(Sender):
         meter = self.meter(self.taken_type)
         meter.received += self.taken_count
         if not is_raft_request(self.taken_type):
-            # Those are timed until they are answered.
+            # Raft requests are timed until their response.
             (<Durations?>meter.handling).note(<double>(now - self.since_ns) / self.taken_count / 1e9, self.taken_count)
         if self.version == BASE:
             self.meter(REPLICATE_RESPONSE).sent += self.taken_count
@@ -317,7 +318,7 @@ cdef inline bint is_named(bytes name, const uint8_t* at, size_t size) noexcept:
 
 @cython.final
 cdef class Desk:
-    """What runs the commands of a link, from one message to the next while these are alike."""
+    """Cached executor for a link's commands, reused while messages have the same store and RESP version."""
 
     cdef object desk, room, departures
     cdef Engine engine
@@ -325,7 +326,7 @@ cdef class Desk:
     cdef uint8_t resp
 
     cdef bint serves(self, PeerLine line, const uint8_t* head) except -1:
-        """Say whether it is what `CommandHandler.desk_for` would return for a message."""
+        """Return whether the command handler would return this executor for a message."""
         if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not self.engine.table.direct:
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
@@ -334,7 +335,7 @@ cdef class Desk:
 
 
 cdef Desk desk_for(PeerLine line, const uint8_t* head):
-    """Return what runs the commands of a message; None where that is for Python."""
+    """Return the executor for a message's commands, or None to fall back to Python."""
     cdef Desk desk = line.desk
     line.desk = None
     if desk is not None:
@@ -353,13 +354,13 @@ cdef Desk desk_for(PeerLine line, const uint8_t* head):
 
 
 cdef bint take_command(PeerLine line, Frame* frame) except -1:
-    """Run commands of another node's clients, and answer with their replies (`hypercache.routing.command_handler`)."""
+    """Run forwarded commands and respond with their replies (`hypercache.routing.command_handler`)."""
     cdef const uint8_t* at = frame.body
     cdef Desk desk
     cdef Engine engine
     cdef Output out
     cdef size_t head
-    # Length of the store's name, version of the protocol, flags.
+    # The header is the store name's length, the RESP version and flags.
     if frame.flags != IS_NUMBERED or frame.size < 3 or at[2]:
         return False
     head = 3 + at[0]
@@ -382,14 +383,14 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
                 line.desk = desk
             line.note_change(engine.table)
         else:
-            # Its answer may be there at once, and leaves behind those before.
+            # The response may be ready at once and must follow the earlier ones.
             line.calm = False
             line.send(False)
             pieces = engine.pieces_of(&out) if engine.long_texts is not None else [PyBytes_FromStringAndSize(out.at, out.size)]
             line.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
             desk.desk.handler.changed()
     except Exception:
-        # A command's bug is its own; the peer hears that there was one.
+        # A command's bug must not break the link: the peer gets an internal error.
         line.send(False)
         line.link.answer(None, COMMAND, frame.exchange)
     finally:
@@ -399,7 +400,7 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
 
 
 cdef bint take_command_reply(PeerLine line, Frame* frame) except -1:
-    """Give replies to who waits for them."""
+    """Pass forwarded replies to the sink of their request."""
     sink = line.sink_of(frame.exchange, COMMAND_REPLY, line.now) if frame.flags == IS_NUMBERED | IS_REPLY else None
     if sink is None:
         return False

@@ -1,35 +1,34 @@
-# What members tell of their records, put into the table; `hypercache.changes.apply` has the same in Python, and does what is
-# rare.
+# Applies replicated records to the table. `hypercache.changes.apply` is the Python equivalent and handles the rare cases.
 
 cdef enum:
-    # So many records are looked for at once: each look waits for memory, and together they wait as long as one.
+    # Lookups are batched by this many, so that their cache misses overlap.
     SOUGHT_COUNT = 32
 
 cdef struct Sought:
-    const uint8_t* at  # the record as it came
+    const uint8_t* at  # the encoded record
     uint32_t slot
     uint64_t hashed
 
 
 def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
-    """Take the records of a SlotRecords.
+    """Apply the records of a SlotRecords message.
 
     Args:
-        store: where they belong.
+        store: the destination.
         data: the message's payload.
-        latest_ms: no stamp may be later, Unix milliseconds.
-        has_room: asked for each record, ``has_room(store)``; None where there is enough for all.
-        only_later: whether one that is not later than what is held is for Python.
+        latest_ms: the latest acceptable stamp time in Unix milliseconds.
+        has_room: memory check, called with the store for each record; None if all records fit.
+        only_later: whether to stop at a record that is not newer than the stored version.
 
     Returns:
-        How many were seen to; the first of the others is for Python. -1 where there is no other.
+        -1 if all records were handled. Otherwise the index of the first record that Python must handle.
     """
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(data)
     return take_run(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
 cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
-    """Do so with a payload that lies elsewhere."""
+    """Apply the records of a SlotRecords payload given as a pointer range."""
     cdef uint32_t count, place
     cdef size_t key_bytes, value_bytes
     cdef uint64_t clock
@@ -81,13 +80,13 @@ cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t late
             if table.received is not None:
                 table.received[key] = 0
             if table.dirty and table.dirty.get(key):
-                # A change of its deadline was to be told, that was made before this came: now the whole is.
+                # An earlier deadline change is still waiting to be replicated. Replicate the whole record instead.
                 table.dirty[key] = 0
     return -1
 
 
 def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
-    """Run the SETs without options from a place on, as `hypercache.store.Store.put` does; return where the first other command is."""
+    """Run consecutive SETs without options, as `hypercache.store.Store.put` does. Return the index of the first other command."""
     cdef Sought[SOUGHT_COUNT] sought
     cdef Argument[SOUGHT_COUNT] keys, values
     cdef int count = SOUGHT_COUNT, place
@@ -108,7 +107,7 @@ def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
 
 
 cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
-    """Say whether a command is a SET of a value that is not long, and where its key and value lie."""
+    """Return whether a command is a simple SET of an inline value. If so, set `key` and `value`."""
     cdef bytes name, key_text, value_text
     if request is None or len(request) != 3:
         return False
@@ -121,7 +120,7 @@ cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
 
 
 cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought, uint32_t count) noexcept:
-    """Have the places of the next records fetched; return where those behind them begin."""
+    """Prefetch for the next `count` records. Return a pointer past them."""
     cdef uint32_t place
     cdef size_t size
     for place in range(count):
@@ -139,7 +138,7 @@ cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought,
 
 
 cdef bint are_whole(const uint8_t* at, const uint8_t* end) noexcept nogil:
-    """Say whether a message has all that it announces."""
+    """Return whether a payload contains all the records that it announces."""
     cdef uint32_t left
     cdef size_t size
     if end - at < RUN_HEAD_BYTES or end - at < RUN_HEAD_BYTES + at[0]:

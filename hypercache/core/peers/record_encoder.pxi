@@ -1,5 +1,8 @@
-# Records as members are told of them, many in one message: a SlotRecords of QuorumRecords (`hypercache.changes.record_batches` has the
-# same in Python).
+# Encodes batches of records for replication, as a SlotRecords message of QuorumRecords. `hypercache.changes.record_batches` is the
+# Python equivalent.
+#
+#   batch   | store size 1 | count 4 | store | deletions ... | records ... |
+#   record  | key size 4 | value size 4 | kind 1 | clock 8 | origin 8 | deadline 8 | key | value |
 
 cdef enum:
     # Lengths of key and value, kind, stamp, deadline.
@@ -15,7 +18,7 @@ cdef uint64_t TYPED_CLOCK = <uint64_t>1 << 63
 
 
 cdef inline int add_told(Output* out, Record* record, uint64_t own) except -1:
-    """Add what tells of a record that is set and short."""
+    """Append a record with an inline value."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record)
     cdef bint typed = record.value_size & PACKED != 0
     cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
@@ -25,17 +28,17 @@ cdef inline int add_told(Output* out, Record* record, uint64_t own) except -1:
     hc_put64(at + 9, record.clock | (TYPED_CLOCK if typed else 0))
     hc_put64(at + 17, origin_of(record, own))
     hc_put64(at + 25, <uint64_t>deadline_of(record))
-    # Key and value lie beside each other.
+    # Key and value are contiguous.
     memcpy(at + ENTRY_HEAD_BYTES, key_at(record), key_bytes + value_bytes)
     out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
     return 0
 
 
 cdef int begin_told(Output* out, bytes store) except -1:
-    """Leave room for what stands before the records, and write the store's name there."""
+    """Reserve the batch header and write the store's name into it."""
     cdef size_t size = PyBytes_GET_SIZE(store)
     if size > 255:
-        raise OverflowError("the name of a store is too long")
+        raise OverflowError("the store name is too long")
     room_in(out, RUN_HEAD_BYTES + size)
     out.at[0] = <char>size
     memcpy(out.at + RUN_HEAD_BYTES, PyBytes_AS_STRING(store), size)
@@ -44,7 +47,7 @@ cdef int begin_told(Output* out, bytes store) except -1:
 
 
 cdef int add_deleted(Output* out, bytes key, stamp, bint evicted) except -1:
-    """Add what tells of a key that is gone."""
+    """Append a deletion."""
     cdef size_t key_bytes = PyBytes_GET_SIZE(key)
     cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes)
     hc_put32(at, <uint32_t>key_bytes)
@@ -59,10 +62,10 @@ cdef int add_deleted(Output* out, bytes key, stamp, bint evicted) except -1:
 
 
 cdef struct Run:
-    # A message as it is made. What is gone stands first: it makes room where there is none.
+    # A message being built. Deletions come first, because they free memory on a full replica.
     Output head, gone, records
     uint32_t count
-    Py_ssize_t most  # at so many bytes it is enough
+    Py_ssize_t most  # stop at this many bytes
 
 
 cdef int begin_run(Run* run, str name, Py_ssize_t most) except -1:
@@ -94,10 +97,10 @@ cdef void end_run(Run* run) noexcept:
 
 
 cdef bint tell_one(Run* run, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
-    """Add what there is to be said of a key; False where it must be told by itself."""
+    """Append a key's record or deletion. Return False if the key needs its own message."""
     cdef Record* record = table.find(key)
     if record != NULL and table.has_expired(record):
-        # Whether it is gone by that is for the store to say.
+        # The store decides whether an expired key is removed.
         record = NULL if store.record(key) is None else table.find(key)
     if record == NULL:
         stamp, evicted = deletion_of(store, key, change)
@@ -113,7 +116,7 @@ cdef bint tell_one(Run* run, store, Table table, bytes key, change, size_t longe
 
 
 def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
-    """Write what one message tells of the next keys, whose whole records are wanted (`hypercache.changes.record_batches.tell_keys`)."""
+    """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.tell_keys`)."""
     cdef Run run
     cdef Table table = store.table
     cdef bytes key
@@ -137,7 +140,7 @@ def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t 
 
 
 def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
-    """Write what one message tells of the next keys (`hypercache.changes.record_batches.tell_records`)."""
+    """Encode one message for the next changed keys (`hypercache.changes.record_batches.tell_records`)."""
     cdef Run run
     cdef Table table = store.table
     cdef str name = store.name

@@ -1,9 +1,9 @@
-# Seals made and verified where frames lie; `hypercache.wire.seals` has the same in Python, the keys, and all that goes wrong.
+# Signs and verifies seals in place. `hypercache.wire.seals` is the Python equivalent; it also owns the keys and handles all errors.
 
 cdef enum:
     SEAL = 0x0A
     SIGNATURE_BYTES = 16
-    # Flags, how much it covers, the signature.
+    # Flags, number of bytes covered, signature.
     SEAL_PAYLOAD_BYTES = 5 + SIGNATURE_BYTES
     SEAL_BYTES = FRAME_HEAD_BYTES + SEAL_PAYLOAD_BYTES
     SIGNATURE_AT = SEAL_BYTES - SIGNATURE_BYTES
@@ -26,7 +26,7 @@ cdef void write_seal(uint8_t* at, uint32_t covered, const char* signature) noexc
 
 
 cdef bint put_seal(sealer, Output* out) except -1:
-    """Put their seal before frames; False where one may not cover so much."""
+    """Prepend a seal to the buffered frames. Return False if they are too large for one seal."""
     cdef uint64_t sequence = sealer.sequence
     cdef bytes signature
     if out.size > <size_t>sealer.most:
@@ -41,9 +41,9 @@ cdef bint put_seal(sealer, Output* out) except -1:
 
 
 cdef size_t open_seals(unsealer, char* data, size_t size, size_t* verified) except? 0xFFFFFFFF:
-    """Verify the whole and sound seals that a read begins with, and return where the rest begins.
+    """Verify the leading complete and valid seals of a read. Return the offset of the rest.
 
-    Their frames are moved to the front; ``verified`` says how long they are.
+    Their frames are moved to the front, and ``verified`` is set to the size of those frames.
     """
     cdef uint8_t[SEAL_BYTES] expected
     cdef size_t at = 0, covered

@@ -1,15 +1,15 @@
-# Frames for another node: made, numbered, counted and written without a step in Python.
+# Peer send fast path: encodes, numbers, counts and writes frames without entering Python.
 #
-# What is asked stands among the link's exchanges like any request, so deadlines, errors and a lost link are Python's. Frames go
-# straight to the socket while nothing waits before them, else into the link's queue. `hypercache.net.peers.sender`,
-# `hypercache.net.peers.pending_requests` and `hypercache.net.peers.write_queue` are the specification.
+# Requests are registered with the link's pending requests, so Python handles timeouts, errors and disconnects. Frames go directly
+# to the socket if nothing is queued before them, otherwise into the link's write queue. `hypercache.net.peers.sender`,
+# `hypercache.net.peers.pending_requests` and `hypercache.net.peers.write_queue` are the reference implementation.
 
 from hypercache.limits import REQUESTS_MAX_COUNT
 
 cdef enum:
     BASE = 1
     EXTENDED = 2
-    # Flags of an extension.
+    # Extension flags.
     IS_NUMBERED = 0x01
     IS_REPLY = 0x02
     IS_STAMPED = 0x08
@@ -30,27 +30,27 @@ cdef Py_ssize_t AWAITED_MAX_COUNT = REQUESTS_MAX_COUNT
 
 
 cdef class Sender:
-    """The sending half of a link; `PeerLine` has the arguments."""
+    """The sending half of a link. See `PeerConnection` for the arguments."""
 
     cdef object link, peer, outgoing, exchanges, numbers, transport, sealer
-    # Return the time, and an entry among the exchanges.
+    # The clock function, and the constructor of a pending request.
     cdef object seconds, make_run
-    # By type, its figures; None where they were not needed yet.
+    # Metrics by message type; None until first used.
     cdef list meters
-    # What waits in the link's queue; what was asked and is not answered.
+    # The link's write queue, and its pending requests by number.
     cdef list queued
     cdef dict awaited
-    # By type, the longest payload that the peer takes.
+    # Maximum payload size that the peer accepts, by type.
     cdef uint32_t[256] carried
-    # The socket while the door reads it, and so knows that it is this link's; else -1.
+    # The socket while the event loop reads it, which guarantees that it belongs to this link; otherwise -1.
     cdef int fd
-    # Frames that are about to be sent, and where the last whole one ends.
+    # Frames waiting to be sent, and the end of the last complete one.
     cdef Output out
     cdef size_t whole
-    # The numbers of requests whose records were taken, and when the first came; their answer leaves with whatever is sent next.
+    # Numbers of applied requests that are not yet acked, and when the first arrived. The ack goes out with the next write.
     cdef Output unanswered
     cdef double unanswered_since
-    # Whether somebody sees to it where nothing is.
+    # Whether Python will send the ack if nothing else is written.
     cdef public bint is_watched
 
     def __cinit__(self, link, *_):
@@ -69,7 +69,7 @@ cdef class Sender:
         free(self.out.at)
         free(self.unanswered.at)
 
-    # For Python
+    # Python interface
 
     @property
     def is_usable(self):
@@ -77,7 +77,7 @@ cdef class Sender:
         return self.peer.usable
 
     def gather(self, message, sink, double timeout):
-        """Have a request leave with the next `flush`, as `SendingLink.ask` would send it; False where that must."""
+        """Queue a request for the next `flush`. Return False if the Python link must send it."""
         cdef uint32_t number = self.next_number() if message.ANSWER >= 0 else 0
         if not number or not self.put(message, IS_NUMBERED, number):
             return False
@@ -85,11 +85,11 @@ cdef class Sender:
         return True
 
     def flush(self):
-        """Write what was gathered."""
+        """Write the queued frames."""
         self.send(True)
 
     def answer_taken(self, double age=0.0):
-        """Answer what the peer has told of, if the first of it came at least ``age`` seconds ago; return whether some is left."""
+        """Send the pending acks if the oldest is at least ``age`` seconds old. Return whether any remain."""
         if not self.unanswered.size or self.peer.ended:
             return False
         if age and self.seconds() < self.unanswered_since + age:
@@ -106,7 +106,7 @@ cdef class Sender:
     # Frames
 
     cdef int begin(self, uint8_t type, uint8_t flags, uint32_t exchange) except -1:
-        """Begin a frame, whose message is then added to `out`; one that is not ended is dropped."""
+        """Start a frame; the caller appends its message to `out`. A frame that is not ended is discarded."""
         cdef uint8_t* at
         self.out.size = self.whole
         at = <uint8_t*>room_in(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES)
@@ -117,7 +117,7 @@ cdef class Sender:
         return 0
 
     cdef bint end(self) except -1:
-        """End the frame that was begun last, and count it; False where it is too long for the peer."""
+        """Finish and count the current frame. Return False if it is too large for the peer."""
         cdef uint8_t* at = <uint8_t*>self.out.at + self.whole
         cdef size_t size = self.out.size - self.whole - FRAME_HEAD_BYTES
         if size > self.carried[at[5]]:
@@ -127,13 +127,13 @@ cdef class Sender:
         return self.keep(at[5])
 
     cdef bint keep(self, uint8_t type) except -1:
-        """Take what was added to `out` for a whole frame."""
+        """Commit the bytes appended to `out` as a complete frame."""
         self.whole = self.out.size
         self.meter(type).sent += 1
         return True
 
     cdef bint put(self, message, uint8_t flags, uint32_t exchange) except -1:
-        """Add a message that must not wait behind others. Where it is for Python, which puts it before them, so is what follows."""
+        """Append an urgent message. Fall back to Python if frames are queued, because only Python can put it ahead of them."""
         cdef Layout layout = message.LAYOUT
         if layout is not None and not layout.trails and layout.type != GENERIC_ERROR and self.is_clear():
             self.begin(layout.type, flags, exchange)
@@ -151,7 +151,7 @@ cdef class Sender:
     # Requests
 
     cdef uint32_t next_number(self) except? 0:
-        """Return the number of a new request; 0 where Python is to say why there can be none, or to begin the numbers anew."""
+        """Return a new request number, or 0 if Python must report an error or wrap the numbers around."""
         number = self.numbers.next
         if <uint64_t>number > 0xFFFFFFFF or number in self.awaited or not self.may_ask():
             return 0
@@ -162,7 +162,7 @@ cdef class Sender:
         return len(self.awaited) < AWAITED_MAX_COUNT and self.peer.usable
 
     cdef int expect(self, uint32_t number, uint8_t type, uint8_t answer_type, sink, double timeout) except -1:
-        """Have the answer to a request go to a sink."""
+        """Register the sink for a request's response."""
         now = self.seconds()
         cdef double deadline = <double>now + timeout
         self.awaited[number] = self.make_run(answer_type, sink, deadline, number, 1, self.meter(type).round_trips, now)
@@ -171,7 +171,7 @@ cdef class Sender:
         return 0
 
     cdef object sink_of(self, uint32_t number, uint8_t answer_type, double now):
-        """Take note of an answer, and return who waits for it; None where that is for Python to say, and nothing was done."""
+        """Complete a pending request and return its sink. Return None, with nothing done, to fall back to Python."""
         run = self.awaited.get(number)
         if run is None or run.answer_type != answer_type or run.count != 1:
             return None
@@ -183,11 +183,11 @@ cdef class Sender:
     # Writing
 
     cdef bint is_clear(self) except -1:
-        """Say whether nothing waits in the link's queue, and its transport takes more."""
+        """Return whether the link's write queue is empty and its transport is writable."""
         return not self.queued and not self.outgoing.waiting_bytes and self.outgoing.writable
 
     cdef int send(self, bint at_once) except -1:
-        """Write the frames: now, or with what else this turn of the reactor makes."""
+        """Write the frames now, or with the other output of this reactor iteration."""
         cdef size_t size
         cdef ssize_t sent
         if not self.whole:
@@ -201,14 +201,14 @@ cdef class Sender:
             return 0
         sent = max(<ssize_t>0, send(self.fd, self.out.at, self.out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
         if <size_t>sent < self.out.size:
-            # It meets the same error, or keeps the rest until there is room.
+            # The transport gets the same error, or buffers the rest.
             self.transport.write(PyBytes_FromStringAndSize(self.out.at + sent, self.out.size - sent))
         return 0
 
     cdef bint is_drained(self) except -1:
-        """Say whether the transport is open, and has sent all that it was given (`hypercache.net.reactor.direct_send`)."""
+        """Return whether the transport is open and has no buffered data (`hypercache.net.reactor.direct_send`)."""
         return self.transport.connected and self.transport.is_drained
 
     cdef bint seal(self) except -1:
-        """Put a seal before the frames, where the link has seals; False where they are too long for one."""
+        """Seal the frames if the link uses seals. Return False if they are too large for one seal."""
         return self.sealer is None or put_seal(self.sealer, &self.out)

@@ -26,7 +26,7 @@ cdef class LongList:
         if place < 0:
             place += self.chunks.total
         if not 0 <= place < self.chunks.total:
-            raise IndexError("there is no such place")
+            raise IndexError("index out of range")
         element = element_at(&self.chunks, place)
         next_element(&self.chunks, &element, &text)
         return text_of(&text)

@@ -172,7 +172,7 @@ cdef class Ranking:
         if not isinstance(places, slice):
             begin = places + order.total if places < 0 else places
             if not 0 <= begin < order.total:
-                raise IndexError("there is no such place")
+                raise IndexError("index out of range")
             return self[begin : begin + 1][0]
         begin, end, step = places.indices(order.total)
         if step != 1:
