@@ -38,10 +38,10 @@ class Publishing:
         self.heard: Callable[[bytes], None] = lambda _: None  # takes the names of such keys
         channels.changed = self._note
         channels.elsewhere = self._publish
-        channels.is_heard_elsewhere = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
-        channels.counts_elsewhere = lambda name: sum([names.get(name, 0) for names in self._interests.values()])
-        channels.names_elsewhere = self._names
-        channels.tell_node = _tell_node
+        channels.has_remote_subscribers = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
+        channels.remote_count = lambda name: sum([names.get(name, 0) for names in self._interests.values()])
+        channels.remote_names = self._names
+        channels.notify_node = _tell_node
 
     def handlers(self) -> list[object]:
         """Return what takes the messages of other nodes."""
@@ -74,7 +74,7 @@ class Publishing:
             found, _, store = rest.partition(" ")
             self._channels.came(store, message.channel, kind, found)
         else:
-            self._channels.tell_here(message.kind, message.channel, message.message)
+            self._channels.publish_local(message.kind, message.channel, message.message)
 
     def _take_interests(self, link: PeerLink, message: Interests) -> None:
         names = self._interests.setdefault(link, {})

@@ -9,7 +9,7 @@ import msgspec
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.limits import LIBRARIES_MAX_BYTES
-from hypercache.scripting.libraries import twin_of
+from hypercache.scripting.libraries import duplicate_function
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.commands import ChangeLibraries
@@ -26,7 +26,7 @@ def change_libraries(state: ControlState, command: ChangeLibraries) -> Effect:
         if library.name in libraries and not command.replace:
             return refused(state, Code.EXISTS, f"Library '{library.name}' already exists")
         libraries[library.name] = library
-    twin = twin_of(libraries.values())
+    twin = duplicate_function(libraries.values())
     if twin:
         return refused(state, Code.EXISTS, f"Function {twin} already exists")
     if sum(len(library.code) for library in libraries.values()) > LIBRARIES_MAX_BYTES:

@@ -13,7 +13,7 @@ from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.execution import run_at
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import OK, error
-from hypercache.resp.stats.slowlog_monitor import Observed
+from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class _Server:
         self.table = table
         self.value_max_bytes = value_max_bytes
         self.report_failure = report_failure
-        self.observed: Final = Observed(cast("ServerContext", self))
+        self.monitor: Final = CommandMonitor(cast("ServerContext", self))
         self.chance = 0
         self._rng: random.Random | None = None
 

@@ -8,7 +8,7 @@ from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.resp.replies import Pieces, bulk
 
 
-class Listing:
+class ArrayBuilder:
     """Accumulates the bulk strings of an array reply."""
 
     def __init__(self) -> None:

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
-from hypercache.resp.execution.long_running import Aside
+from hypercache.resp.execution.long_running import ScriptScheduler
 from hypercache.resp.lua.runner import Scripting
 from hypercache.resp.pubsub.channels import Channels
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
 from hypercache.resp.pubsub.tracking import Trackers
 from hypercache.resp.stats.rates import Rates
-from hypercache.resp.stats.slowlog_monitor import Observed
+from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
 
 if TYPE_CHECKING:
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.resp.commands.cluster.near_get import NearReads
-    from hypercache.resp.commands.cluster.wait import Copies
-    from hypercache.resp.commands.keys.migrate import Targets
-    from hypercache.resp.commands.server.save import Saving
+    from hypercache.resp.commands.cluster.wait import WaitService
+    from hypercache.resp.commands.keys.migrate import MigrationPool
+    from hypercache.resp.commands.server.save import Persistence
     from hypercache.resp.contracts import Clients, ClusterMembers, KeyspaceLike, Libraries, NamedStores, Router
-    from hypercache.resp.execution.blocking import Waiting
-    from hypercache.resp.execution.incremental import Steps
+    from hypercache.resp.execution.blocking import WaitQueues
+    from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.parameters import Parameters
     from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.table import Command, CommandTable
@@ -80,8 +80,8 @@ class ServerContext:
         self._write_refusal = ""
         # The error reply for each feature that some member lacks (`Command.wants`); changed by `set_unsupported`.
         self.unsupported: Mapping[str, str] = {}
-        self.observed = Observed(self)
-        self.aside = Aside(self)
+        self.monitor = CommandMonitor(self)
+        self.scheduler = ScriptScheduler(self)
         self.pause_until_ms = 0
         self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
         # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
@@ -96,16 +96,16 @@ class ServerContext:
         self.router: Router | None = None  # routes commands to nodes; None if all run locally
         # Slot ownership. None on a standalone node, and on a proxy, which represents the whole cluster.
         self.topology: Topology | None = None
-        self.copies: Copies | None = None  # serves WAIT; None if there are never any replicas
+        self.copies: WaitService | None = None  # serves WAIT; None if there are never any replicas
         self.near: NearReads | None = None  # sends invalidations to near caches; None without a cluster
-        self.saving: Saving | None = None  # local persistence, if wired
-        self.targets: Targets | None = None  # connection pool for MIGRATE, if wired
-        self.waiting: Waiting | None = None  # blocked clients; if None, commands never block
+        self.saving: Persistence | None = None  # local persistence, if wired
+        self.targets: MigrationPool | None = None  # connection pool for MIGRATE, if wired
+        self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
         self.channels = Channels()
         self.trackers = Trackers()  # CLIENT TRACKING state
         self.rates = Rates("commands", "input", "output")  # recent per-second rates
         self.events = KeyspaceEvents(self.channels, keyspace)
-        self.steps: Steps | None = None  # runs long commands incrementally; if None, they run in one step
+        self.steps: StepScheduler | None = None  # runs long commands incrementally; if None, they run in one step
         self.packing = Packing()  # size thresholds of Redis' compact encodings
         self.output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES  # returns the output limit of a client, in bytes
         self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)
@@ -151,11 +151,11 @@ class ServerContext:
     def choose_engine(self) -> None:
         """Make the compiled engines defer to Python while commands must be observed, paused or refused."""
         # Whether commands may have to wait for a pause or a suspended script to end.
-        self.halts = bool(self._pause_until_ms) or self.aside.away
+        self.halts = bool(self._pause_until_ms) or self.scheduler.suspended
         if self.core is not None:
-            self.core.paused = self.halts or self.aside.closed or bool(self._write_refusal) or self.observed.sees_all
+            self.core.paused = self.halts or self.scheduler.closed or bool(self._write_refusal) or self.monitor.observes_all
             self.core.lacks_features = bool(self.unsupported)
-            self.core.slow_ns = self.observed.slow_ns
+            self.core.slow_ns = self.monitor.slow_ns
 
     def count_error(self, entry: Command, reply: bytes | None = None) -> None:
         """Count a failed command. ``reply`` defaults to `last_error`."""

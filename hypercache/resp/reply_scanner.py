@@ -112,7 +112,7 @@ def split_replies(data: bytes, count: int) -> list[bytes]:
     return replies
 
 
-def whole_replies(data: bytes) -> list[bytes]:
+def split_all_replies(data: bytes) -> list[bytes]:
     """Split data into replies. Raises MalformedMessageError if the last one is incomplete."""
     replies = []
     pos = 0
@@ -133,7 +133,7 @@ def fitting(data: bytes, room: int, longest: int, *, first: bool) -> bytes:
         f"ERR a reply of more than {longest} bytes cannot be forwarded between nodes; connect to the node that owns the key"
     )
     kept: list[bytes] = []
-    for reply in whole_replies(data):
+    for reply in split_all_replies(data):
         if len(reply) > longest:
             reply = refusal
         elif len(reply) > max(room, len(NO_ROOM)) and (kept or not first):

@@ -114,10 +114,10 @@ class Session:
     def is_plain(self) -> bool:
         """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
         plain = self.reply_mode == REPLY_ON and self.trace is None
-        return plain and not self.no_touch and not self.only_listens and (self.tracking is None or self.tracking.is_plain)
+        return plain and not self.no_touch and not self.in_subscriber_mode and (self.tracking is None or self.tracking.is_plain)
 
     @property
-    def only_listens(self) -> bool:
+    def in_subscriber_mode(self) -> bool:
         """Whether the client is in RESP2 subscriber mode, which allows only a few commands."""
         return bool(self.channels) and self.resp == 2
 
@@ -125,7 +125,7 @@ class Session:
         """Return to the state of a new connection (RESET)."""
         if self.channels:
             self.server.channels.leave_all(self)
-        self.server.observed.leave(self)
+        self.server.monitor.leave(self)
         self.server.trackers.stop(self)
         store = self.keyspace.by_index(0)
         assert store is not None
@@ -134,7 +134,7 @@ class Session:
         self.name = b""
         self.account = self.server.users.default
         self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
-        self.server.users.introduce(self)
+        self.server.users.login_by_certificate(self)
         self.reply_mode = REPLY_ON
         self.no_evict = False
         self.no_touch = False

@@ -370,7 +370,7 @@ class CommandTable:
         # Commands by all-lower-case and all-upper-case name, for the hot path.
         self.by_spelling: dict[bytes, Command] = {}
         # Cached COMMAND INFO and COMMAND DOCS replies, by encoder, command name and protocol version.
-        self.told: dict[tuple[Callable[[int, Command], bytes], str, int], bytes] = {}
+        self.reply_cache: dict[tuple[Callable[[int, Command], bytes], str, int], bytes] = {}
         for name, entry in self.commands.items():
             self.by_spelling[name.encode()] = entry
             self.by_spelling[name.upper().encode()] = entry

@@ -41,7 +41,7 @@ class TopologyLink(msgspec.Struct, frozen=True):
 
 
 class Topology(Protocol):
-    """Slot ownership. Implemented by `hypercache.cluster.topology.ClusterTopology` and, without a cluster, by `Alone`."""
+    """Slot ownership. Implemented by `hypercache.cluster.topology.ClusterTopology` and `StandaloneTopology`."""
 
     @property
     def own_id(self) -> int:
@@ -66,7 +66,7 @@ class Topology(Protocol):
         """Return the links to other nodes."""
 
 
-class Alone:
+class StandaloneTopology:
     """Topology of a standalone node, the primary of all slots. Its host is empty, so clients use the one they connected to."""
 
     version = 1
@@ -91,7 +91,7 @@ class Alone:
         return []
 
 
-def shown_id(node_id: int, *, plain: bool = False) -> bytes:
+def format_node_id(node_id: int, *, plain: bool = False) -> bytes:
     """Format a node ID for cluster clients: 40 hexadecimal digits that end with the ID.
 
     Many tools show only the first 8 digits, so the ID is prefixed with its hash. ``plain`` yields a different ID, for the node's
@@ -106,7 +106,7 @@ def node_of(hex_id: bytes) -> int:
         node_id = int(hex_id[_HALF_DIGITS:], 16)
     except ValueError:
         return 0
-    return node_id if hex_id.lower() in (shown_id(node_id), b"%0*x" % (_ID_DIGITS, node_id)) else 0
+    return node_id if hex_id.lower() in (format_node_id(node_id), b"%0*x" % (_ID_DIGITS, node_id)) else 0
 
 
 def slot_ranges(primaries: Sequence[int]) -> list[tuple[int, int, int]]:

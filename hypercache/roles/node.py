@@ -100,8 +100,8 @@ class NodeService(Role):
         self.figures.quorum, self.figures.plugins = self.sharing.quorum.figures, basis.stopwatch.figures
         self.process = ProcessFigures(self.keyspace, self.clients)
         server = self._make_server(policies)
-        server.aside.came_back = self.replication.changes.poke
-        self.replication.changes.halfway = partial(getattr, server.aside, "away")
+        server.scheduler.on_idle = self.replication.changes.poke
+        self.replication.changes.halfway = partial(getattr, server.scheduler, "suspended")
         self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
 
@@ -236,7 +236,7 @@ class NodeService(Role):
         server.libraries = self.agreement.libraries
         self.agreement.features.changed = server.set_unsupported
         server.wall = lambda: time.time_ns() // 1000
-        server.aside.clock = self._reactor
+        server.scheduler.clock = self._reactor
         server.scripting.seconds = self._reactor.seconds
         server.scripting.warn = lambda text: _log.warn("{text}", text=text)
         server.scripting.write_log = log_of_scripts
@@ -300,7 +300,7 @@ class NodeService(Role):
             self.settings, control, self.sharing.ring, self.keyspace, link_to=self.peering.link_to, clock=self._reactor
         )
         yield ensureDeferred(self._finish_script())
-        if self.clients.server.aside.abandoned:
+        if self.clients.server.scheduler.abandoned:
             # A handover would give the script's writes to other nodes.
             self.replication.catching_up.stop()
         else:
@@ -336,7 +336,7 @@ class NodeService(Role):
         await self.ports.close("resp", CLUSTER_CLIENTS)
         await let_replies_out(self.clients, self._reactor)
         # Another node, or a client that has gone, may have started a script.
-        self.clients.server.aside.close()
+        self.clients.server.scheduler.close()
         await self._finish_script()
         await self.replicator.flush().addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)
 
@@ -364,7 +364,7 @@ class NodeService(Role):
         consensus, server = self.agreement.control.consensus, self.clients.server
         if consensus is None or not consensus.raft.leader:
             return None
-        if server.pause_until_ms or server.aside.away or self._next_step is not None:
+        if server.pause_until_ms or server.scheduler.suspended or self._next_step is not None:
             return None
         due_ms = (time.time() + 2 * REST_TICK_SECONDS) * 1000
         changes = 0
@@ -378,7 +378,7 @@ class NodeService(Role):
 
     def _tend_some(self) -> None:
         self._next_step = None
-        if self.clients.server.aside.away:
+        if self.clients.server.scheduler.suspended:
             # A script is in the midst of these stores.
             return
         begin = time.perf_counter()
@@ -390,7 +390,7 @@ class NodeService(Role):
             # Nobody has asked since.
             server.pause_until_ms = 0
         # One large value can take longer than a step has.
-        server.observed.latencies.sample("expire-cycle", self.keyspace.now_ms, time.perf_counter() - begin)
+        server.monitor.latencies.sample("expire-cycle", self.keyspace.now_ms, time.perf_counter() - begin)
         # What has expired or was evicted is told in small parts, too.
         self.replication.changes.look()
         if time.perf_counter() > end and self._tending.running:

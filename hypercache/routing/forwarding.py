@@ -33,7 +33,7 @@ from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.replies import Pieces, error, request_parts
-from hypercache.resp.reply_scanner import NO_ROOM, split_replies, whole_replies
+from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies, split_replies
 from hypercache.resp.table import Command
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
@@ -336,7 +336,7 @@ def _begun_replies(data: bytes, count: int) -> list[bytes]:
     try:
         return split_replies(data, count)
     except MalformedMessageError:
-        replies = whole_replies(data)
+        replies = split_all_replies(data)
         if not 0 < len(replies) < count:
             raise
         return replies

@@ -246,7 +246,7 @@ class Router:
             return ()
         if session.forwarded or session.readonly or session.trace is not None or session.reply_mode != REPLY_ON:
             return ()
-        return () if session.server.aside.away or session.tracking is not None else self.primaries(store)
+        return () if session.server.scheduler.suspended or session.tracking is not None else self.primaries(store)
 
     def passes_on_guarded(self, session: Session) -> tuple[int, ...]:
         """Do as `passes_on` for a store with a guard, for this moment; 0 for slots of other nodes where these want more care."""

@@ -151,7 +151,9 @@ class Everywhere:
         delete = session.server.table.commands["del"]
 
         def served(replies: list[bytes]) -> None:
-            Emptying(self._router, self._clock, self.is_crowded, delete, shard_queries.meant(session, which), piece.answer)
+            Emptying(
+                self._router, self._clock, self.is_crowded, delete, shard_queries.stores_to_flush(session, which), piece.answer
+            )
 
         self._ask(session, piece, shard_queries.share_count, [], served)
 

@@ -26,7 +26,7 @@ class Library(msgspec.Struct, frozen=True):
     functions: tuple[LibraryFunction, ...]  # in order of registration
 
 
-def twin_of(libraries: Iterable[Library]) -> str:
+def duplicate_function(libraries: Iterable[Library]) -> str:
     """Return the name of a function that is defined twice, ignoring case, or "" if there is none."""
     seen: set[str] = set()
     for library in libraries:

@@ -117,7 +117,7 @@ class Runtime:
         parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _LUA_MODULES})
         sandbox = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
         self._compile, self._run, self._run_many = sandbox[b"compile"], sandbox[b"run"], sandbox[b"run_many"]
-        self._library, self._keep, self._let_go = sandbox[b"library"], sandbox[b"keep"], sandbox[b"let_go"]
+        self._library, self._keep, self._release = sandbox[b"library"], sandbox[b"keep"], sandbox[b"let_go"]
         self._collect = sandbox[b"collect"]
         self._collect()
         self._baseline_bytes = self._used()
@@ -147,7 +147,7 @@ class Runtime:
     def forget(self, known: Any) -> None:
         """Release a script's handle in the compiled core."""
         if known is not None:
-            self._let_go(known.place)
+            self._release(known.place)
 
     def compile(self, text: bytes) -> Any:
         """Compile a script for `run`. Raises ScriptError on a syntax error."""

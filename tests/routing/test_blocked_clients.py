@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
@@ -37,8 +37,8 @@ def waiting_net(nodes: int = 2, *, replicas: int = 1) -> Net:
     """Return nodes at which clients can wait."""
     net = Net(nodes, replicas=replicas)
     for node in net.nodes.values():
-        node.server.waiting = Waiting(node.server, net.clock)
-        node.server.channels.tell_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)
+        node.server.waiting = WaitQueues(node.server, net.clock)
+        node.server.channels.notify_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)
         for wire in node.wires.values():
             wire.context = Context()
             wire.context.link = Link(node)
@@ -87,14 +87,14 @@ def test_what_comes_at_another_node_is_heard_of_at_once_however_long_a_client_ha
 def test_one_push_looks_up_who_gets_it_and_not_all_who_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     net = waiting_net(1)
     looked: list[Waiter] = []
-    in_turn = Waiting._in_turn
+    in_turn = WaitQueues._waiters_of
 
-    def counted(waiting: Waiting, place: Place) -> Iterator[Waiter]:
+    def counted(waiting: WaitQueues, place: Place) -> Iterator[Waiter]:
         for waiter in in_turn(waiting, place):
             looked.append(waiter)
             yield waiter
 
-    monkeypatch.setattr(Waiting, "_in_turn", counted)
+    monkeypatch.setattr(WaitQueues, "_waiters_of", counted)
     for _ in range(300):
         net.nodes[1].client().send(request("BLPOP", "k", 0))
     pusher = net.nodes[1].client()
@@ -169,7 +169,7 @@ def test_other_nodes_are_asked_again_for_a_few_keys_at_a_time() -> None:
     pass_time(net, 0.1)
     waiting: Any = net.nodes[2].server.waiting
     asked: list[list[bytes]] = []
-    waiting._lookouts.ask = lambda store, key, kind, *, again: asked[-1].append(key)
+    waiting._subscriptions.ask = lambda store, key, kind, *, again: asked[-1].append(key)
     for _ in range(round((BLOCKED_SLICE_SECONDS + 1) / LATENCY_SECONDS)):
         asked.append([])
         net.clock.advance(LATENCY_SECONDS)

@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.limits import BLOCKED_PRIORITY_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from tests.raft_stores.raft_log import RaftNode
 from tests.resp.exchange import request
@@ -73,7 +73,7 @@ def test_a_client_that_is_blocked_on_a_raft_store_comes_first() -> None:
     node = RaftNode()
     node.create()
     server, now_ms = node.client.server, node.client.now_ms
-    server.waiting = Waiting(server, node.clock)
+    server.waiting = WaitQueues(server, node.clock)
     waiter = engine_for(Session(2, server.keyspace, server, now_ms), server.table, RequestParser())
     assert waiter.feed(pipeline("select accounts|blpop K 0", b"q"), now_ms) == b"+OK\r\n"
     node.turn()

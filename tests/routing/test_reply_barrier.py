@@ -134,7 +134,7 @@ def test_a_guard_s_bug_leaves_no_client_without_a_reply(doorway: Doorway) -> Non
 
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_guard_hears_of_a_command_before_a_script_of_the_same_round_begins(doorway: Doorway, in_transaction: bool) -> None:
-    doorway.node.server.aside.clock = doorway.net.clock
+    doorway.node.server.scheduler.clock = doorway.net.clock
     guard, key = Guard(doorway.node.keyspace.by_index(1)), doorway.net.key_of(1, 0)
     first, second = doorway.call(), doorway.call()
     first.send(request("SELECT", 1))

@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, REDIRECT_DELAY_SECONDS
-from hypercache.resp.array_reply import Listing
+from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.keys import keyspace
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import OK, bulk, integer
@@ -157,12 +157,12 @@ def test_no_node_lists_many_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(keyspace, "SHARE_KEYS_COUNT", 20)
     counts = []
 
-    class Counted(Listing):
+    class Counted(ArrayBuilder):
         def add_reply(self, reply: bytes) -> None:
             counts.append(len(elements(reply)))
             super().add_reply(reply)
 
-    monkeypatch.setattr(keyspace, "Listing", Counted)
+    monkeypatch.setattr(keyspace, "ArrayBuilder", Counted)
     net = Net(3)
     client = net.nodes[2].client()
     keys = {b"key:%d" % number for number in range(2000)}

@@ -41,7 +41,7 @@ class Busy:
 def make_busy(node: Node) -> Node:
     """Have a node's scripts be set aside."""
     clock = Busy(node.net.clock)
-    node.server.aside.clock = clock
+    node.server.scheduler.clock = clock
     node.server.scripting.seconds = clock.seconds
     return node
 
@@ -60,10 +60,10 @@ def turn(node: Node, count: int = 1) -> None:
 def finish(node: Node, *clients: Client) -> list[bytes]:
     """Return what each client was answered once nothing is aside any more."""
     for _ in range(10_000):
-        if not node.server.aside.away:
+        if not node.server.scheduler.suspended:
             break
         turn(node)
-    assert not node.server.aside.away, "it never ends"
+    assert not node.server.scheduler.suspended, "it never ends"
     turn(node, 5)
     for client in clients:
         # As the door does now and then for who waits.

@@ -81,7 +81,7 @@ def test_a_script_that_takes_long_is_set_aside_within_a_pipeline() -> None:
     assert one.replies() == integer(1)
     other.send(request("EVALSHA", count, 1, "a"))
     turn(node, 2)
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     answered = b"".join(finish(node, one, other))
     assert answered in (integer(3) + integer(4) + b"+PONG\r\n" + integer(5), integer(3) + integer(5) + b"+PONG\r\n" + integer(4))
 

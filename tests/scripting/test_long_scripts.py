@@ -25,11 +25,11 @@ def test_nothing_of_others_runs_between_the_commands_of_a_script() -> None:
     one, other = node.client(), node.client()
     script = f"redis.call('set', 'a', 1) {LONG} redis.call('append', 'a', 2) {LONG} return redis.call('get', 'a')"
     one.send(request("EVAL", script, 0) + request("GET", "a"))
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     other.send(request("APPEND", "a", 3) + request("PING"))
     assert other.replies() == b""
     turn(node)
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     assert finish(node, one, other) == [bulk(b"12") * 2, integer(3) + b"+PONG\r\n"]
 
 
@@ -149,7 +149,7 @@ def test_a_stop_reports_all_writes_of_a_script_or_none(in_time: bool) -> None:
     waiting = ensureDeferred(finish_script(node.server, changes, node.net.clock, 0.2))
     turn(node, 250)
     assert waiting.called
-    assert node.server.aside.abandoned is not in_time
+    assert node.server.scheduler.abandoned is not in_time
     changes.drain()
     assert sorted(reported) == ([b"a", b"b"] if in_time else [])
     assert node.net.clock.getDelayedCalls() == []
@@ -160,7 +160,7 @@ def test_no_script_starts_at_the_end_of_a_stop() -> None:
     client = node.client()
     script = "return redis.call('incr', 'a')"
     assert client.run("EVAL", script, 0) == integer(1)
-    node.server.aside.close()
+    node.server.scheduler.close()
     assert client.run("EVAL", script, 0).startswith(b"-ERR this node stops")
     assert client.run("GET", "a") == bulk(b"1")
 
@@ -169,14 +169,14 @@ def test_no_script_starts_at_the_end_of_a_stop() -> None:
 def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: str) -> None:
     net = Net(2 if way == "forwarded" else 1)
     node = make_busy(net.nodes[1])
-    observed, client = node.server.observed, net.nodes[len(net.nodes)].client()
+    observed, client = node.server.monitor, net.nodes[len(net.nodes)].client()
     for each in net.nodes.values():
-        each.server.observed.timer = lambda: int(net.clock.seconds() * 1e9)
+        each.server.monitor.timer = lambda: int(net.clock.seconds() * 1e9)
     observed.latency_threshold = 100
     asked = request("EVAL", LONG, 1, net.key_of(1), *["x"] * (300 if way == "many arguments" else 0))
     client.send(request("MULTI") + asked + request("EXEC") if way == "transaction" else asked)
     turn(node, 2)
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     net.clock.advance(0.5)
     finish(node, client)
     reader = node.client()
@@ -207,7 +207,7 @@ def test_commands_of_other_nodes_wait_as_well() -> None:
     key = net.key_of(1)
     one, other = node.client(), net.nodes[2].client()
     one.send(request("EVAL", f"redis.call('set', KEYS[1], 1) {LONG} redis.call('incr', KEYS[1])", 1, key))
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     assert other.run("INCRBY", key, 10) == integer(12)
     assert other.run("EVAL", f"{LONG} return redis.call('incr', KEYS[1])", 1, key) == integer(13)
 
@@ -223,7 +223,7 @@ def test_what_waited_for_a_script_runs_where_its_keys_are_by_then(is_script: boo
     two.send(asked)
     three.send(asked)
     turn(node, 2)
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     net.change(gone=[1], version=2)
     finish(node, one)
     assert sorted((two.raw(b""), three.raw(b""))) == [integer(10), integer(5)]
@@ -250,8 +250,8 @@ def test_what_a_script_changes_is_told_whole() -> None:
 
     changes = Changes(node.keyspace, node.net.clock)
     changes.add(Copies())
-    changes.halfway = lambda: node.server.aside.away
-    node.server.aside.came_back = changes.poke
+    changes.halfway = lambda: node.server.scheduler.suspended
+    node.server.scheduler.on_idle = changes.poke
     client = node.client()
     client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} redis.call('set', 'b', 1)", 0))
     changes.poke()
@@ -268,7 +268,7 @@ def test_a_script_is_ended_wherever_it_runs(asked: int) -> None:
     client = net.nodes[2].client()
     client.send(request("EVAL", ENDLESS, 1, net.key_of(1)))
     turn(node, 2)
-    assert node.server.aside.away
+    assert node.server.scheduler.suspended
     killer = net.nodes[asked].client()
     assert killer.run("FUNCTION", "KILL").startswith(b"-BUSY ")
     assert killer.run("SCRIPT", "KILL") == OK

@@ -70,7 +70,7 @@ def count_ones(bytes text not None, size_t first, size_t end):
     return count
 
 
-def first_other(bytes text not None, size_t first, size_t end, uint8_t dull):
+def first_mismatch(bytes text not None, size_t first, size_t end, uint8_t dull):
     """Return the place of the first byte that is another one, from a place on; ``end`` where there is none before that."""
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef size_t count

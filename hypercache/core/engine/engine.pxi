@@ -31,7 +31,7 @@ cdef class Engine:
     cdef tuple primaries
     cdef PendingBatch pending
     # The user's mask from `SharedState.allowed_by` and allowed key prefixes. `allows` is NULL for an unrestricted user.
-    cdef object rights, allowed
+    cdef object permissions, allowed
     cdef const uint8_t* allows
     cdef const char* prefixes[PREFIXES_MAX_COUNT]
     cdef size_t[PREFIXES_MAX_COUNT] prefix_sizes
@@ -457,8 +457,8 @@ cdef class Engine:
         session = self.session
         self.router = self.core.server.router
         self.authenticated = session.authenticated
-        rights = session.account.rights
-        if rights is not self.rights:
+        rights = session.account.permissions
+        if rights is not self.permissions:
             self.see_rights(rights)
         self.resp3 = session.resp == 3
         self.clustered = session.clustered
@@ -490,13 +490,13 @@ cdef class Engine:
         """Cache the permissions of the client's user."""
         cdef bytes prefix
         cdef int at
-        self.rights = rights
+        self.permissions = rights
         self.allows = NULL
         if rights is None:
             return 0
         self.allowed = self.core.allowed_by(rights)
         self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
-        # The pointers stay valid while `rights` is referenced.
+        # The pointers stay valid while `permissions` is referenced.
         self.prefixes_count = min(len(rights.prefixes), PREFIXES_MAX_COUNT)
         for at in range(self.prefixes_count):
             prefix = rights.prefixes[at]
@@ -687,7 +687,7 @@ cdef class Engine:
         self.last_op = op
         self.runs += 1
         if took >= core.slow_ns:
-            core.server.observed.note_slow(session, arguments, took // 1000)
+            core.server.monitor.note_slow(session, arguments, took // 1000)
         if core.writes[op]:
             waiting = core.server.waiting
             if waiting is not None and waiting.pending:

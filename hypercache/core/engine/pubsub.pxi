@@ -129,8 +129,8 @@ cdef class FanOut:
             return <Route>found
         route = Route()
         route.audiences, route.heads = [], []
-        route.elsewhere = self.channels.is_heard_elsewhere(kind, channel)
-        for each, listeners, head in self.channels.heard_by(kind, channel):
+        route.elsewhere = self.channels.has_remote_subscribers(kind, channel)
+        for each, listeners, head in self.channels.subscribers_of(kind, channel):
             audience = self.audiences.get(each)
             if audience is None:
                 audience = self.audiences[each] = Audience(listeners)

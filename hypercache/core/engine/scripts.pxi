@@ -436,7 +436,7 @@ cdef class Programme:
                 return PyBytes_FromStringAndSize(stage.scene.reply.at, stage.scene.reply.size)
             core.note_one(op, took)
             if took >= core.slow_ns:
-                core.server.observed.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
+                core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
             if stage.scene.reply.at[0] == c"-":
                 core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(stage.scene.reply.at, stage.scene.reply.size))
             add(&self.replies, stage.scene.reply.at, stage.scene.reply.size)
@@ -459,7 +459,7 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
     programme = core.programme
-    if programme is None or caller.rights is not None or caller.session.tracking is not None or out.size > caller.replies_max:
+    if programme is None or caller.permissions is not None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
     programme.caller, programme.count, programme.done, programme.serves_others = caller, count, 0, False
@@ -469,7 +469,7 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
         return 0
     if core.ran_count:
         core.note_ran()
-    aside = core.server.aside
+    aside = core.server.scheduler
     found = programme.run() if aside.switch is None else aside.switch(programme.work)
     count = programme.done
     if isinstance(found, Exception):

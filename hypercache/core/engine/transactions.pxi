@@ -21,7 +21,7 @@ cdef class Queue:
     cdef int count, requests_room
     cdef bint grows
     # The permissions under which the commands were accepted.
-    cdef object rights
+    cdef object permissions
 
     def __cinit__(self, Core core):
         self.core, self.reader = core, Reader()
@@ -98,7 +98,7 @@ cdef bint begin_queue(Engine engine, Request* request, Output* out) except -1:
     core.spare_queue = None
     if queue is None:
         queue = Queue(core)
-    queue.rights = engine.rights
+    queue.permissions = engine.permissions
     engine.queue = engine.session.transaction = queue
     count_here(engine, request.op)
     add(out, b"+OK\r\n", 5)
@@ -117,7 +117,7 @@ cdef bint run_between(Engine engine, Request* request, Output* out) except -1:
     cdef Queue queue = engine.queue
     cdef int op = request.op
     cdef size_t size = request.end - request.begin
-    if engine.rights is not queue.rights or (engine.allows != NULL and not engine.has_right(request)):
+    if engine.permissions is not queue.permissions or (engine.allows != NULL and not engine.has_right(request)):
         return False
     if op == core.exec_op:
         return request.count == 1 and run_queue(engine, out)
@@ -242,7 +242,7 @@ cdef int ask_python(Engine engine, Request* request, Output* out) except -1:
     core.since_ns = now
     core.note_one(op, took)
     if took >= core.slow_ns:
-        core.server.observed.note_slow(session, arguments, took // 1000)
+        core.server.monitor.note_slow(session, arguments, took // 1000)
     for text in (reply,) if type(reply) is bytes else reply:
         engine.add_text(text, out)
     if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":

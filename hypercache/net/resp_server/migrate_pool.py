@@ -116,7 +116,7 @@ class TargetConnections:
         return len(self._idle)
 
     def send(self, target: Target, requests: list[list[bytes]], done: Done) -> None:
-        """Send commands that are answered by one line each (`hypercache.resp.commands.keys.migrate.Targets.send`)."""
+        """Send commands that are answered by one line each (`hypercache.resp.commands.keys.migrate.MigrationPool.send`)."""
         data = b"".join(map(bulks, requests))
         place = (target.host, target.port, target.login)
 

@@ -158,7 +158,7 @@ class ClientProtocol(Protocol):
         del self.dataReceived
         certificate, user_of = peer_certificate(self.transport), self.factory.user_of
         if certificate is not None and user_of is not None:
-            self.factory.server.users.introduce(self.session, user_of(certificate))
+            self.factory.server.users.login_by_certificate(self.session, user_of(certificate))
         self.dataReceived(data)
 
     def dataReceived(self, data: bytes) -> None:
@@ -508,7 +508,7 @@ class ClientFactory(Factory):
 
     def _pause(self) -> tuple[int, bool, bool]:
         server = self.server
-        return server.pause_until_ms, server.pause_writes_only, server.aside.away and not server.scripting.is_busy
+        return server.pause_until_ms, server.pause_writes_only, server.scheduler.suspended and not server.scripting.is_busy
 
     def _let_go(self) -> None:
         """Let those go on for whom something may have changed: ten thousand that are paused cost nothing."""

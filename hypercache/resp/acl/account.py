@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.acl.rules import EVERYBODY
+from hypercache.resp.acl.rules import UNRESTRICTED_USER
 
 if TYPE_CHECKING:
-    from hypercache.resp.acl.permissions import Rights
+    from hypercache.resp.acl.permissions import Permissions
 
 DEFAULT: Final = "default"
 
@@ -15,12 +15,12 @@ DEFAULT: Final = "default"
 class Account:
     """Mutable handle to a user, shared by all sessions of that user."""
 
-    __slots__ = ("name", "rights", "used", "user")
+    __slots__ = ("name", "permissions", "used", "user")
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.user = EVERYBODY
-        self.rights: Rights | None = None  # built at first use; None if the user is unrestricted
+        self.user = UNRESTRICTED_USER
+        self.permissions: Permissions | None = None  # built at first use; None if the user is unrestricted
         self.used = False
 
 

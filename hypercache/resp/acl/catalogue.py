@@ -64,7 +64,7 @@ class Catalogue:
         """All command and category names that rules may use."""
         return [*self._names, *(f"@{category}" for category in CATEGORIES), "@all"]
 
-    def fault_of(self, rule: str) -> str:
+    def rule_error(self, rule: str) -> str:
         """Return the error text for an invalid command rule, or "" if it is valid."""
         if self._parse_cached(rule.lower()) is not None:
             return ""

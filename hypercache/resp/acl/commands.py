@@ -95,15 +95,15 @@ def getuser(session: Session, args: list[bytes]) -> bytes:
 
 def _selector_fields(selector: Selector) -> dict[str, bytes]:
     return {
-        "commands": bulk(selector.shown_commands()),
-        "keys": bulk(selector.shown_keys()),
-        "channels": bulk(selector.shown_channels()),
+        "commands": bulk(selector.format_commands()),
+        "keys": bulk(selector.format_keys()),
+        "channels": bulk(selector.format_channels()),
     }
 
 
 def line_of(name: str, user: User) -> bytes:
     """Format a user as a line of an ACL file."""
-    return b"user %b %b" % (name.encode(), user.shown())
+    return b"user %b %b" % (name.encode(), user.format())
 
 
 @_subcommand("list", 2, "Dumps the effective rules in ACL file format.")
@@ -158,7 +158,7 @@ def log(session: Session, args: list[bytes]) -> bytes:
         denials.clear()
         return OK
     count = parse_int(args[2]) if len(args) == 3 else 10
-    return denials.shown(session.resp, session.keyspace.now_ms, max(0, count))
+    return denials.format(session.resp, session.keyspace.now_ms, max(0, count))
 
 
 @_subcommand("dryrun", -4, "Simulates the execution of a command by a user, without executing the command.", since="7.0.0")
@@ -173,7 +173,7 @@ def dryrun(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(f"ERR Command '{request[0].decode('utf-8', 'surrogateescape')}' not found")
     if not entry.accepts(len(request)):
         raise CommandError(f"ERR wrong number of arguments for '{entry.name}' command")
-    denial = None if account.rights is None else account.rights.denial(entry, request)
+    denial = None if account.permissions is None else account.permissions.denial(entry, request)
     refusal = "" if denial is None else denial.dry()
     return text(refusal) if refusal else OK
 

@@ -29,11 +29,11 @@ class _Entry(msgspec.Struct):
     client: str
     count: int = 1
 
-    def is_like(self, other: _Entry) -> bool:
+    def is_similar(self, other: _Entry) -> bool:
         mine, others = (self.reason, self.context, self.name, self.user), (other.reason, other.context, other.name, other.user)
         return mine == others and abs(self.since_ms - other.since_ms) <= _GROUPING_WINDOW_MS
 
-    def shown(self, resp: int, now_ms: int) -> bytes:
+    def format(self, resp: int, now_ms: int) -> bytes:
         return described(
             resp,
             {
@@ -48,7 +48,7 @@ class _Entry(msgspec.Struct):
         )
 
 
-class Denials:
+class DenialLog:
     """Size-limited log of ACL denials, newest first."""
 
     def __init__(self) -> None:
@@ -72,16 +72,16 @@ class Denials:
             session.keyspace.now_ms,
             "" if client is None else describe(client),
         )
-        similar = next((each for each in self._entries[:_GROUPING_SCAN_COUNT] if each.is_like(entry)), None)
+        similar = next((each for each in self._entries[:_GROUPING_SCAN_COUNT] if each.is_similar(entry)), None)
         if similar is not None:
             self._entries.remove(similar)
             entry.count += similar.count
         self._entries.insert(0, entry)
         del self._entries[self.capacity :]
 
-    def shown(self, resp: int, now_ms: int, count: int) -> bytes:
+    def format(self, resp: int, now_ms: int, count: int) -> bytes:
         """Encode the newest ``count`` entries as the ACL LOG reply."""
-        return array([each.shown(resp, now_ms) for each in self._entries[:count]])
+        return array([each.format(resp, now_ms) for each in self._entries[:count]])
 
     def clear(self) -> None:
         """Remove all entries."""

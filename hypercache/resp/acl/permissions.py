@@ -64,11 +64,11 @@ class Denial(msgspec.Struct, frozen=True):
         """Return the error text for the client."""
         return self.refusal or self._format(_ERRORS)
 
-    def line_in_script(self) -> str:
+    def script_error(self) -> str:
         """Return the error text for a script. A leading dash means that the text includes its error code."""
         return f"-{self.refusal}" if self.refusal else self._format(_SCRIPT_ERRORS)
 
-    def line_in_transaction(self) -> str:
+    def transaction_error(self) -> str:
         """Return the error text for a command that was still allowed when MULTI queued it."""
         return self.refusal or self._format(_TRANSACTION_ERRORS)
 
@@ -80,7 +80,7 @@ class Denial(msgspec.Struct, frozen=True):
         return texts[self.reason].format(self.name.decode("utf-8", "surrogateescape"))
 
 
-class Rights:
+class Permissions:
     """Compiled permissions of a restricted user. Raises CommandError if one of its patterns is too long."""
 
     __slots__ = ("_scopes", "free", "mask", "prefixed", "prefixes")
@@ -114,9 +114,9 @@ class Rights:
             return None
         return Denial(KEY, b"*", refusal)
 
-    def hears(self, channel: bytes, *, is_pattern: bool) -> bool:
+    def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return True if the user may subscribe to the channel or pattern. Patterns are compared literally."""
-        return any(scope.hears(channel, is_pattern=is_pattern) for scope in self._scopes)
+        return any(scope.may_subscribe(channel, is_pattern=is_pattern) for scope in self._scopes)
 
 
 class _CompiledSelector:
@@ -167,11 +167,11 @@ class _CompiledSelector:
         if entry.channels == "leave":
             return None
         for i in range(1, 2 if entry.channels == "publish" else len(request)):
-            if not self.hears(request[i], is_pattern=entry.channels == "patterns"):
+            if not self.may_subscribe(request[i], is_pattern=entry.channels == "patterns"):
                 return 2, i
         return None
 
-    def hears(self, channel: bytes, *, is_pattern: bool) -> bool:
+    def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return True if the channel or pattern is allowed. Patterns are compared literally."""
         if self._channels is None:
             return True
@@ -184,9 +184,9 @@ def _required_permissions(access: str) -> int:
     return (READ if "access" in access else 0) | (WRITE if writes else 0)
 
 
-def rights_of(user: User, catalogue: Catalogue) -> Rights | None:
+def compile_permissions(user: User, catalogue: Catalogue) -> Permissions | None:
     """Compile a user's permissions; None if it is unrestricted. Raises CommandError if one of its patterns is too long."""
     for each in (user.root, *user.selectors):
         if each.commands == (EVERYTHING,) and each.all_keys and each.all_channels:
             return None
-    return Rights(user, catalogue)
+    return Permissions(user, catalogue)

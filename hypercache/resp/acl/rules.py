@@ -53,22 +53,22 @@ class Selector(msgspec.Struct, frozen=True):
     all_keys: bool = False  # full access to every key
     all_channels: bool = False
 
-    def shown_keys(self) -> bytes:
+    def format_keys(self) -> bytes:
         """Format the key rules."""
         return b"~*" if self.all_keys else b" ".join(_PREFIXES[mode] + pattern for pattern, mode in self.keys)
 
-    def shown_channels(self) -> bytes:
+    def format_channels(self) -> bytes:
         """Format the channel rules."""
         return b"&*" if self.all_channels else b" ".join(b"&" + pattern for pattern in self.channels)
 
-    def shown_commands(self) -> bytes:
+    def format_commands(self) -> bytes:
         """Format the command rules."""
         return " ".join(self.commands).encode()
 
-    def shown(self) -> bytes:
+    def format(self) -> bytes:
         """Format all rules as in ACL LIST."""
-        channels = self.shown_channels() if self.all_channels else b"resetchannels " + self.shown_channels()
-        return b" ".join(part for part in (self.shown_keys(), channels.rstrip(), self.shown_commands()) if part)
+        channels = self.format_channels() if self.all_channels else b"resetchannels " + self.format_channels()
+        return b" ".join(part for part in (self.format_keys(), channels.rstrip(), self.format_commands()) if part)
 
 
 class User(msgspec.Struct, frozen=True):
@@ -90,13 +90,13 @@ class User(msgspec.Struct, frozen=True):
             flags.append(b"sanitize-payload" if self.sanitizes else b"skip-sanitize-payload")
         return flags
 
-    def shown(self) -> bytes:
+    def format(self) -> bytes:
         """Format the rules as in ACL LIST. Parsing them yields the same user."""
         passwords = [b"#" + each for each in self.passwords]
-        return b" ".join([*self.flags(), *passwords, self.root.shown(), *(b"(%b)" % each.shown() for each in self.selectors)])
+        return b" ".join([*self.flags(), *passwords, self.root.format(), *(b"(%b)" % each.format() for each in self.selectors)])
 
 
-EVERYBODY: Final = User(enabled=True, nopass=True, root=Selector(commands=(EVERYTHING,), all_keys=True, all_channels=True))
+UNRESTRICTED_USER: Final = User(enabled=True, nopass=True, root=Selector(commands=(EVERYTHING,), all_keys=True, all_channels=True))
 """The initial state of the default user."""
 
 
@@ -172,7 +172,7 @@ class _SelectorBuilder:
             self._channels[_pattern(rule[1:])] = None
         elif rule[:1] in (b"+", b"-"):
             name = _text(rule)
-            error = "" if self._catalogue is None else self._catalogue.fault_of(name)
+            error = "" if self._catalogue is None else self._catalogue.rule_error(name)
             if error:
                 raise RuleError(error)
             self._commands.append(name.lower())

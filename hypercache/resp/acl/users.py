@@ -15,9 +15,9 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
-from hypercache.resp.acl.log import Denials
-from hypercache.resp.acl.permissions import AUTH, Rights, rights_of
-from hypercache.resp.acl.rules import EVERYBODY, Selector, User, changed, hashed
+from hypercache.resp.acl.log import DenialLog
+from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
+from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed
 from hypercache.resp.pubsub.channels import PATTERN
 from hypercache.resp.replies import OK
 
@@ -47,9 +47,9 @@ class Change(msgspec.Struct, frozen=True):
 class _Default(msgspec.Struct, frozen=True):
     """Replicated state of the default user."""
 
-    user: User = EVERYBODY  # excludes the passwords from node settings
+    user: User = UNRESTRICTED_USER  # excludes the passwords from node settings
     as_set: bool = True  # only the configured password applies; a node without one requires no password
-    taken: tuple[bytes, ...] = ()  # hashes of configured passwords that ACL SETUSER removed
+    revoked: tuple[bytes, ...] = ()  # hashes of configured passwords that ACL SETUSER removed
 
     @classmethod
     def read(cls, rules: bytes) -> _Default:
@@ -58,13 +58,13 @@ class _Default(msgspec.Struct, frozen=True):
         user = changed(User(), [word for word in words if word != _AS_SET and not word.startswith(b"!")], None)
         return cls(user, _AS_SET in words, taken)
 
-    def shown(self) -> bytes:
-        return b" ".join([*([_AS_SET] if self.as_set else []), *(b"!" + each for each in self.taken), self.user.shown()])
+    def format(self) -> bytes:
+        return b" ".join([*([_AS_SET] if self.as_set else []), *(b"!" + each for each in self.revoked), self.user.format()])
 
     def at(self, own: bytes) -> User:
         """Return the effective user on a node whose configured password has the hash ``own`` (empty for none)."""
         user = self.user
-        if own and own not in self.taken:
+        if own and own not in self.revoked:
             passwords = tuple(dict.fromkeys((*(() if self.as_set else user.passwords), own)))
             return msgspec.structs.replace(user, nopass=False, passwords=passwords)
         return msgspec.structs.replace(user, nopass=True, passwords=()) if self.as_set else user
@@ -75,11 +75,11 @@ class _Default(msgspec.Struct, frozen=True):
             passwords = () if self.as_set else self.user.passwords
             kept = msgspec.structs.replace(user, nopass=self.user.nopass, passwords=passwords)
             return msgspec.structs.replace(self, user=kept)
-        taken = [each for each in self.taken if each not in user.passwords]
+        taken = [each for each in self.revoked if each not in user.passwords]
         if own and own not in user.passwords:
             taken = [*(each for each in taken if each != own), own][-_REVOKED_MAX_COUNT:]
         passwords = tuple(each for each in user.passwords if each != own)
-        return _Default(msgspec.structs.replace(user, passwords=passwords), as_set=False, taken=tuple(taken))
+        return _Default(msgspec.structs.replace(user, passwords=passwords), as_set=False, revoked=tuple(taken))
 
 
 class Users:
@@ -100,7 +100,7 @@ class Users:
         self.keeper: UserKeeper | None = None  # commits changes through Raft; None on a standalone node
         self.settled = True  # whether the users are loaded. Until then, no client is authenticated implicitly.
         self.all_channels = False  # whether new selectors allow all channels (``acl-pubsub-default``)
-        self.denials = Denials()
+        self.denials = DenialLog()
         self.password = password
 
     @property
@@ -111,7 +111,7 @@ class Users:
     @password.setter
     def password(self, password: bytes) -> None:
         own = hashed(password) if password else b""
-        if own in self._default.taken:
+        if own in self._default.revoked:
             raise ValueError("that password was removed from the default user; restore it with ACL SETUSER")
         self._password, self._password_hash = password, own
         self._update(self.default, self._default.at(own))
@@ -144,10 +144,10 @@ class Users:
         account = self._accounts.get(name.decode("utf-8", "replace"))
         if account is not None and not account.used:
             account.used = True
-            account.rights = rights_of(account.user, self.catalogue)
+            account.permissions = compile_permissions(account.user, self.catalogue)
         return account
 
-    def guest(self, name: bytes, rules: bytes) -> Account:
+    def remote_account(self, name: bytes, rules: bytes) -> Account:
         """Return an account for a user sent by another node. This node may not have applied that user yet."""
         account = self._guests.get((name, rules))
         if account is None:
@@ -155,7 +155,7 @@ class Users:
                 self._guests.clear()
             account = self._guests[name, rules] = Account(name.decode("utf-8", "replace"))
             account.user = changed(User(), rules.split(b" "), None)
-            account.rights = rights_of(account.user, self.catalogue)
+            account.permissions = compile_permissions(account.user, self.catalogue)
         return account
 
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
@@ -167,7 +167,7 @@ class Users:
             raise CommandError(_WRONGPASS)
         session.account, session.authenticated = account, True
 
-    def introduce(self, session: Session, name: str = "") -> None:
+    def login_by_certificate(self, session: Session, name: str = "") -> None:
         """Log the session in as the user named by its certificate, if that exists. ``name`` defaults to the previous one."""
         session.certified = name or session.certified
         account = self.get(session.certified.encode()) if session.certified else None
@@ -182,12 +182,12 @@ class Users:
         before = User(root=Selector(all_channels=self.all_channels)) if account is None else account.user
         user = changed(before, rules, self.catalogue, all_channels=self.all_channels)
         # Compiling validates the patterns.
-        rights_of(user, self.catalogue)
+        compile_permissions(user, self.catalogue)
         return name, self.agreed.get(name), self._replicated_rules(name, user)
 
     def _replicated_rules(self, name: str, user: User) -> bytes:
         """Return the rules to replicate for a user, without this node's configured password."""
-        return self._default.become(self.default.user, user, self._password_hash).shown() if name == DEFAULT else user.shown()
+        return self._default.become(self.default.user, user, self._password_hash).format() if name == DEFAULT else user.format()
 
     def replaced(self, users: Mapping[str, User]) -> Change:
         """Return the change that replaces all users with these. The default user is never deleted."""
@@ -245,7 +245,7 @@ class Users:
         account.user = user
         if not account.used:
             return
-        account.rights = None if user.root == EVERYBODY.root else rights_of(user, self.catalogue)
+        account.permissions = None if user.root == UNRESTRICTED_USER.root else compile_permissions(user, self.catalogue)
         for client in self._server.clients:
             session = client.session
             if session.account is not account:
@@ -253,7 +253,7 @@ class Users:
             if account is self.default and (self.is_open or not self.settled):
                 session.authenticated = self.is_open
             client.look_again()
-            if account.rights is not None and not _subscriptions_allowed(session, account.rights):
+            if account.permissions is not None and not _subscriptions_allowed(session, account.permissions):
                 self._disconnect(client)
 
     def _close(self, account: Account) -> None:
@@ -269,8 +269,8 @@ class Users:
             client.kill()
 
 
-def _subscriptions_allowed(session: Session, rights: Rights) -> bool:
-    return all(rights.hears(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
+def _subscriptions_allowed(session: Session, rights: Permissions) -> bool:
+    return all(rights.may_subscribe(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
 
 
 def _password_matches(user: User, password: bytes) -> bool:

@@ -13,7 +13,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.execution.run_as import as_user, own_request
+from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import array, bulks, error, null_array
@@ -91,7 +91,7 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
 
     if not any(entry.runs_script for entry in entries):
         return run()
-    return None if fetch(session, args, map(own_request, requests)) else session.server.aside.run(session, run)
+    return None if fetch(session, args, map(unwrap_request, requests)) else session.server.scheduler.run(session, run)
 
 
 def run_batch(
@@ -135,12 +135,12 @@ def have_changed(store: StoreLike, watched: Mapping[bytes, bytes]) -> bool:
 
 def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Command:
     entry = session.server.table.resolve(request)
-    if entry is None or not (scripts if entry.runs_script else is_fit(session, entry)) or not entry.accepts(len(request)):
+    if entry is None or not (scripts if entry.runs_script else is_batchable(session, entry)) or not entry.accepts(len(request)):
         raise CommandError(_NOT_ALLOWED.format(name=request[0].decode(errors="replace")))
     return entry
 
 
-def is_fit(session: Session, entry: Command) -> bool:
+def is_batchable(session: Session, entry: Command) -> bool:
     """Return True if a command can be in a batch: a single-slot data command, or a whole-store command in a Raft log."""
     log = session.store.log
     if entry.touches_session or entry.answers_later:

@@ -6,7 +6,7 @@ disconnected client, whichever node owns the key. For a remote key, this node re
 its waiters (`hypercache.resp.execution.remote_blocking`).
 
 Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
-are deferred (`Waiting.run_after_waiters`), so that a push followed by a pop does not overtake the client.
+are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client.
 """
 
 from __future__ import annotations
@@ -18,7 +18,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.execution.remote_blocking import LASTING, LOOKOUT_SECONDS, NOTHING, Lookouts, kind_of
+from hypercache.resp.execution.remote_blocking import (
+    NON_CONSUMING_TYPE,
+    NOTHING,
+    SUBSCRIPTION_SECONDS,
+    RemoteSubscriptions,
+    kind_of,
+)
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import NIL2, NIL3, ONE, ZERO, error, null_array
 from hypercache.slots import slot_of
@@ -44,11 +50,11 @@ _GRACE_SECONDS: Final = 0.05
 class Waiter:
     """Base class of the entries in a key's wait queue."""
 
-    __slots__ = ("_done", "gone", "kind", "places", "timer", "trying", "waiting")
+    __slots__ = ("_done", "gone", "kind", "store_keys", "timer", "trying", "waiting")
 
-    def __init__(self, waiting: Waiting, store_keys: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
+    def __init__(self, waiting: WaitQueues, store_keys: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
         self.waiting = waiting
-        self.places = store_keys
+        self.store_keys = store_keys
         self.kind = kind
         self.gone = gone  # the reply if a key is deleted or changes type; empty to keep waiting
         self.timer: Any = None  # the timeout call; None to wait forever
@@ -78,11 +84,11 @@ class Waiter:
 class BlockedClient(Waiter):
     """A blocked local client."""
 
-    __slots__ = ("_pending_reply", "entry", "missed", "otherwise", "request", "session", "shared")
+    __slots__ = ("_pending_reply", "entry", "missed", "request", "session", "shared", "timeout_reply")
 
     def __init__(
         self,
-        waiting: Waiting,
+        waiting: WaitQueues,
         session: Session,
         entry: Command,
         request: list[bytes],
@@ -96,7 +102,7 @@ class BlockedClient(Waiter):
         self.session = session
         self.entry = entry
         self.request = request
-        self.otherwise = otherwise  # the reply on timeout
+        self.timeout_reply = otherwise  # the reply on timeout
         self.missed: dict[Place, str] = {}  # keys that became ready during the current attempt, with their types
         self.shared = blocks.shared  # whether its command leaves the data for other waiters
         # The reply to send if the current attempt finds nothing, once the wait is due to end.
@@ -130,12 +136,12 @@ class RemoteWaiter(Waiter):
 
     __slots__ = ("asker",)
 
-    def __init__(self, waiting: Waiting, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
-        super().__init__(waiting, [store_key], kind, ONE if kind == LASTING else b"", done)
+    def __init__(self, waiting: WaitQueues, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
+        super().__init__(waiting, [store_key], kind, ONE if kind == NON_CONSUMING_TYPE else b"", done)
         self.asker = asker  # the link to that node
 
 
-class Waiting:
+class WaitQueues:
     """The wait queues of a node."""
 
     def __init__(self, server: ServerContext, clock: Any) -> None:
@@ -148,13 +154,13 @@ class Waiting:
         self._deletion_waiters: dict[Place, int] = {}
         # Keys that may have data and are not yet served. For a remote key, the value is the reported type.
         self._ready: OrderedDict[Place, str] = OrderedDict()
-        self._lookouts = Lookouts(server, clock, self.changed)
+        self._subscriptions = RemoteSubscriptions(server, clock, self.changed)
         # Remote waiters by link, store name, key and type.
         self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
         # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer.
         self._deferred: dict[Place, dict[Callable[[], None], Any]] = {}
         self._serving = False
-        self._turn: Any = None
+        self._serve_call: Any = None
         self._sweep: Any = None
         # The keys that the current sweep has not checked yet.
         self._unswept: Iterator[Place] = iter(())
@@ -199,7 +205,7 @@ class Waiting:
                 client.timer = self._clock.callLater(max(seconds, _MIN_TIMEOUT_SECONDS), client.end, reply)
             self.blocked += 1
             self._add(client)
-            for store_key in client.places:
+            for store_key in client.store_keys:
                 # Data may have arrived since the first attempt.
                 if self._is_local(store_key) and kind_of(*store_key) == client.kind:
                     self.changed(*store_key)
@@ -219,15 +225,15 @@ class Waiting:
             def end(reply: bytes) -> None:
                 del self._watched[name]
                 if reply != ZERO:
-                    self._server.channels.tell_node(asker, store.name, key, kind, kind_of(store, key))
+                    self._server.channels.notify_node(asker, store.name, key, kind, kind_of(store, key))
                 elif kind_of(store, key) != NOTHING:
                     self.changed(store, key)
 
             watcher = self._watched[name] = RemoteWaiter(self, asker, (store, key), kind, end)
-            watcher.timer = self._clock.callLater(LOOKOUT_SECONDS, watcher.end, ZERO)
+            watcher.timer = self._clock.callLater(SUBSCRIPTION_SECONDS, watcher.end, ZERO)
             self._add(watcher)
         watcher.trying = notified
-        watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else LOOKOUT_SECONDS)
+        watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else SUBSCRIPTION_SECONDS)
 
     def release(self, asker: Any, store: StoreLike, key: bytes) -> None:
         """End the priority of another node's clients on a key."""
@@ -236,19 +242,19 @@ class Waiting:
                 watcher.end(ZERO)
 
     def _add(self, waiter: Waiter) -> None:
-        for store_key in waiter.places:
+        for store_key in waiter.store_keys:
             self._queues.setdefault(store_key, {})[waiter] = None
             if waiter.gone:
                 self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
             store_key[0].awaited = self
             if isinstance(waiter, BlockedClient) and self._concerns_others(store_key, waiter.kind):
-                self._lookouts.ask(*store_key, waiter.kind)
+                self._subscriptions.subscribe(*store_key, waiter.kind)
         if self._sweep is None:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
 
     def forget(self, waiter: Waiter) -> None:
         """Remove a waiter from its queues."""
-        for store_key in waiter.places:
+        for store_key in waiter.store_keys:
             queue = self._queues.get(store_key)
             if queue is None or waiter not in queue:
                 continue
@@ -256,7 +262,7 @@ class Waiting:
             self._resume_soon(store_key)
             if not queue:
                 del self._queues[store_key]
-                self._lookouts.forget(*store_key, waiter.kind)
+                self._subscriptions.forget(*store_key, waiter.kind)
             if waiter.gone:
                 self._deletion_waiters[store_key] -= 1
                 if not self._deletion_waiters[store_key]:
@@ -336,10 +342,10 @@ class Waiting:
         if (store, key) not in self._queues:
             return
         self._ready[store, key] = kind
-        if self._turn is None and not self._serving:
-            self._turn = self._clock.callLater(0, self.serve)
+        if self._serve_call is None and not self._serving:
+            self._serve_call = self._clock.callLater(0, self.serve)
 
-    def look_at(self, *stores: StoreLike) -> None:
+    def recheck(self, *stores: StoreLike) -> None:
         """Recheck all awaited keys of stores whose content was replaced."""
         for store, key in list(self._queues):
             if store in stores:
@@ -358,14 +364,14 @@ class Waiting:
 
     def serve(self) -> None:
         """Retry the waiters of all ready keys."""
-        if self._turn is not None:
-            if self._turn.active():
-                self._turn.cancel()
-            self._turn = None
+        if self._serve_call is not None:
+            if self._serve_call.active():
+                self._serve_call.cancel()
+            self._serve_call = None
         if self._serving:
             return
-        if self._server.aside.away:
-            self._server.aside.after(self.serve)
+        if self._server.scheduler.suspended:
+            self._server.scheduler.after(self.serve)
             return
         self._serving = True
         try:
@@ -390,7 +396,7 @@ class Waiting:
             return
         # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
         runs_now = local and store_key[0].guard is not None and store_key[0].source is None
-        for waiter in self._in_turn(store_key):
+        for waiter in self._waiters_of(store_key):
             if kind != waiter.kind:
                 if waiter.gone:
                     waiter.end(waiter.gone)
@@ -417,16 +423,16 @@ class Waiting:
 
     def _notify(self, waiter: RemoteWaiter, store_key: Place) -> None:
         """Notify another node's clients. The next waiter is served when that node responds or times out."""
-        if waiter.kind == LASTING:
+        if waiter.kind == NON_CONSUMING_TYPE:
             # Readers leave a stream's entries for others.
             waiter.end(ONE)
             self._clock.callLater(_GRACE_SECONDS, self.changed, *store_key)
         elif not waiter.trying:
             waiter.trying = True
             waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
-            self._server.channels.tell_node(waiter.asker, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
+            self._server.channels.notify_node(waiter.asker, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
 
-    def _in_turn(self, store_key: Place) -> Iterator[Waiter]:
+    def _waiters_of(self, store_key: Place) -> Iterator[Waiter]:
         """Yield a key's waiters in FIFO order. The queue is copied only if more than the first is needed."""
         first = next(iter(self._queues.get(store_key, ())), None)
         if first is not None:
@@ -442,7 +448,7 @@ class Waiting:
             self._subscribe(store_key)
         for each, kind in missed.items():
             self.changed(*each, kind)
-        for each in client.places:
+        for each in client.store_keys:
             self._resume_soon(each)
 
     # Key location
@@ -460,7 +466,7 @@ class Waiting:
         """Return True if other nodes must know of a client that waits here: the key's primary, or all members for a raft store."""
         if store_key[0].log is None:
             return not self._is_local(store_key)
-        return kind != LASTING and self._server.router is not None
+        return kind != NON_CONSUMING_TYPE and self._server.router is not None
 
     def _kinds(self, store_key: Place) -> set[str]:
         return {waiter.kind for waiter in self._queues.get(store_key, ())}
@@ -471,7 +477,7 @@ class Waiting:
             return
         for kind in {waiter.kind for waiter in self._queues.get(store_key, ()) if isinstance(waiter, BlockedClient)}:
             if self._concerns_others(store_key, kind):
-                self._lookouts.ask(*store_key, kind, again=again)
+                self._subscriptions.subscribe(*store_key, kind, again=again)
 
     def _start_sweep(self) -> None:
         """Start a sweep for keys that moved or were deleted unnoticed, and renew remote requests before they expire."""
@@ -484,7 +490,9 @@ class Waiting:
             self._subscribe(store_key, again=True)
             if not self._is_local(store_key):
                 continue
-            if store_key[0].log is None and [kind for kind in self._kinds(store_key) if self._lookouts.forget(*store_key, kind)]:
+            if store_key[0].log is None and [
+                kind for kind in self._kinds(store_key) if self._subscriptions.forget(*store_key, kind)
+            ]:
                 # The key has moved to this node.
                 self.changed(*store_key)
             elif store_key in self._deletion_waiters and kind_of(*store_key) not in self._kinds(store_key):

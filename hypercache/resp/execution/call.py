@@ -22,7 +22,7 @@ _NOT_SLOW: Final = frozenset(("exec", "auth"))
 """Never in the slow log: a transaction's commands are logged individually, and AUTH contains a password."""
 
 
-class ComesLaterError(Exception):
+class DeferredReplyError(Exception):
     """Raised if a data command defers its reply. The caller continues its pipeline once the reply arrives."""
 
     def __init__(self, start: Callable[[Callable[[bytes], None]], None]) -> None:
@@ -45,7 +45,7 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     """Run a command and return its reply, or None if it is deferred. ``followed`` means that its reads are already tracked."""
     if session.tracking is not None and not followed:
         return session.tracking.follow(session, entry, request, partial(call, followed=True))
-    observed = session.server.observed
+    observed = session.server.monitor
     began = observed.timer()
     try:
         reply = entry.function(session, request)
@@ -60,14 +60,14 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
 
 
 def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bool:
-    """If the command that has just run was suspended (`Aside`), have its whole duration logged when it ends, and return True."""
-    aside, observed = session.server.aside, session.server.observed
-    if not aside.has_suspended(session):
+    """If the command that has just run was suspended, log its full duration when it ends, and return True."""
+    scheduler, observed = session.server.scheduler, session.server.monitor
+    if not scheduler.has_suspended(session):
         return False
     began = observed.timer() - observed.took_ns
-    aside.entry = entry
+    scheduler.entry = entry
     if entry.name not in _NOT_SLOW:
-        aside.on_end = lambda: observed.note_slow(session, request, (observed.timer() - began) // 1000)
+        scheduler.on_end = lambda: observed.note_slow(session, request, (observed.timer() - began) // 1000)
     return True
 
 
@@ -81,7 +81,7 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
         # The command was CONFIG RESETSTAT.
         entry.calls = 1
     if reply is not None:
-        entry.durations.record(session.server.observed.took_ns + session.waited_ns)
+        entry.durations.record(session.server.monitor.took_ns + session.waited_ns)
     if reply and reply[0] == _ERROR:
         session.server.count_error(entry, reply)
     return reply

@@ -11,7 +11,7 @@ from hypercache.resp.contracts import StoreLog
 from hypercache.resp.table import Command
 
 
-class Run(msgspec.Struct):
+class PendingBatch(msgspec.Struct):
     """Consecutive commands of one connection whose replies arrive together."""
 
     entries: list[Command]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import note_suspended
-from hypercache.resp.execution.deferred_reply import Run, together
+from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.parser import RequestError, RequestParser
@@ -64,7 +64,7 @@ class Engine(Executor):
         # Size of the last read. It contains all current commands except the first, which may have started earlier.
         self._read_bytes = 0
         # The batch at the head of the stalled requests whose replies are pending.
-        self._awaited: Run | None = None
+        self._awaited: PendingBatch | None = None
         self._replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
         router = session.server.router
         self._relays = router is not None and router.relays
@@ -114,7 +114,7 @@ class Engine(Executor):
             self._session.blocked.cancel()
         if self._session.channels:
             self._session.server.channels.leave_all(self._session)
-        self._session.server.observed.leave(self._session)
+        self._session.server.monitor.leave(self._session)
         self._session.server.trackers.stop(self._session)
         self.stalled_requests = []
         self._unread = []
@@ -204,7 +204,7 @@ class Engine(Executor):
         entry = self._table.resolve(request)
         assert entry is not None, "it has run"
         entry.calls += 1
-        self._session.server.observed.took_ns = took_ns
+        self._session.server.monitor.took_ns = took_ns
         note_suspended(self._session, entry, request)
         replies: list[bytes] = []
         self.stalled_requests = [request]
@@ -255,8 +255,8 @@ class Engine(Executor):
             if self._rebind:
                 self._rebind = False
                 execute = self._execute_watched if self._due or session.trace is not None else self._chosen()
-            if session.server.observed.monitors:
-                session.server.observed.show(session, request)
+            if session.server.monitor.monitors:
+                session.server.monitor.show(session, request)
             reply = execute(request)
             if reply is None:
                 self.stalled_requests = [request, *pending]
@@ -300,7 +300,7 @@ class Engine(Executor):
         """Submit the first stalled command and the compatible ones after it. Return True if the replies are already available."""
         session = self._session
         if session.later is not None:
-            ran_ns = session.server.observed.took_ns if session.server.aside.has_suspended(session) else 0
+            ran_ns = session.server.monitor.took_ns if session.server.scheduler.has_suspended(session) else 0
             start, session.later = session.later, None
             entry = self._table.resolve(self.stalled_requests[0])
             assert entry is not None
@@ -412,14 +412,16 @@ class Engine(Executor):
         entry.calls += count
         return True
 
-    def _new_batch(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> Run:
+    def _new_batch(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> PendingBatch:
         """Create the record for a batch that is being submitted."""
         session = self._session
         if session.tracking is not None:
             session.tracking.waits = True
-        return Run(entries, log, writes, trace=session.trace, since_ms=session.last_ms, since_ns=session.server.observed.timer())
+        return PendingBatch(
+            entries, log, writes, trace=session.trace, since_ms=session.last_ms, since_ns=session.server.monitor.timer()
+        )
 
-    def _on_replies(self, run: Run, outcome: Sequence[bytes] | bytes | str | None) -> None:
+    def _on_replies(self, run: PendingBatch, outcome: Sequence[bytes] | bytes | str | None) -> None:
         run.outcome = outcome
         run.answered = True
         if self._awaited is run:
@@ -441,11 +443,11 @@ class Engine(Executor):
             if session.store.log is run.log:
                 self._cleared = count
                 self._since_ms = run.since_ms
-                session.waited_ns = server.observed.timer() - run.since_ns
+                session.waited_ns = server.monitor.timer() - run.since_ns
             return True
         if session.tracking is not None:
             session.tracking.settled()
-        _record(run.entries, server.observed.timer() - run.since_ns)
+        _record(run.entries, server.monitor.timer() - run.since_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
         if isinstance(outcome, bytes):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from hypercache.resp.commands.server.transactions import AT_ONCE
+from hypercache.resp.commands.server.transactions import NEVER_QUEUED
 from hypercache.resp.execution.batch import batch
 from hypercache.resp.execution.call import INTERNAL_ERROR, INTERNAL_ERROR_LINE, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import call_here
@@ -99,7 +99,7 @@ class Executor:
             return self._refuse(entry, f"ERR wrong number of arguments for '{entry.name}' command")
         if not session.authenticated and not entry.before_auth:
             return self._refuse(entry, "NOAUTH Authentication required.")
-        denial = None if session.account.rights is None else session.account.rights.denial(entry, request)
+        denial = None if session.account.permissions is None else session.account.permissions.denial(entry, request)
         if denial is not None:
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
@@ -109,10 +109,10 @@ class Executor:
             and "allow_busy" not in entry.flags
             and session.server.scripting.is_busy
         ):
-            return self._refuse(entry, session.server.scripting.busy_line)
-        if entry.denies_oom and not session.server.aside.away and not session.keyspace.make_room(session.store):
+            return self._refuse(entry, session.server.scripting.busy_error)
+        if entry.denies_oom and not session.server.scheduler.suspended and not session.keyspace.make_room(session.store):
             return self._refuse(entry, OUT_OF_MEMORY)
-        if session.channels and session.only_listens and entry.name not in ALLOWED:
+        if session.channels and session.in_subscriber_mode and entry.name not in ALLOWED:
             allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             return self._refuse(entry, f"ERR Can't execute '{entry.name}': {allowed}")
         return entry
@@ -163,7 +163,7 @@ class Executor:
             transaction.broken = True
             return entry
         assert isinstance(entry, Command)
-        if entry.name in AT_ONCE:
+        if entry.name in NEVER_QUEUED:
             return self._execute(request)
         if "no_multi" in entry.flags or entry.answers_later or entry.name in _NOT_QUEUED:
             transaction.broken = True
@@ -180,7 +180,7 @@ class Executor:
 
     @property
     def _may_do_all(self) -> bool:
-        return self._session.authenticated and self._session.account.rights is None
+        return self._session.authenticated and self._session.account.permissions is None
 
     def call_here(self, entry: Command, request: list[bytes]) -> bytes:
         """Run a data command that the router assigned to this node. `Engine` counts it with its batch."""
@@ -259,7 +259,7 @@ class Executor:
     def _execute_routed(self, request: list[bytes]) -> bytes | None:
         """Run one command on a sharded or guarded store. Returns None if it must be submitted in a batch."""
         entry = self._data_command(request)
-        if entry is None or self._session.server.aside.away:
+        if entry is None or self._session.server.scheduler.suspended:
             return self._execute(request)
         session = self._session
         store = session.store
@@ -274,7 +274,7 @@ class Executor:
     def _execute_logged(self, request: list[bytes]) -> bytes | None:
         """Run one command on a Raft store. Returns None if it must go through the log."""
         entry = self._data_command(request)
-        if entry is None or self._session.server.aside.away:
+        if entry is None or self._session.server.scheduler.suspended:
             return self._execute(request)
         if self._cleared:
             reply = self._execute(request)
@@ -308,7 +308,7 @@ class Executor:
         ):
             return None
         session = self._session
-        rights = session.account.rights
+        rights = session.account.permissions
         return entry if session.authenticated and (rights is None or rights.denial(entry, request) is None) else None
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
@@ -320,7 +320,7 @@ class Executor:
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command must wait for a pause or a suspended script to end."""
         server = self._session.server
-        if server.aside.away and "allow_busy" not in entry.flags:
+        if server.scheduler.suspended and "allow_busy" not in entry.flags:
             return True
         return bool(server.pause_until_ms) and is_paused(self._session, entry, request)
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     Done = Callable[[Any], None]
 
 
-def whole(walk: Walk) -> bytes:
+def run_to_completion(walk: Walk) -> bytes:
     """Run a walk to completion and return the reply."""
     result = None
     while True:
@@ -37,16 +37,16 @@ def whole(walk: Walk) -> bytes:
         result = None if work is None else work()
 
 
-def at_length(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
+def run_incrementally(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
     """Run a walk in steps if its reply may be deferred, otherwise at once. ``args`` must be the command's own list object."""
     steps = session.server.steps
     if steps is None or session.asked is not args:
-        return whole(walk)
+        return run_to_completion(walk)
     session.later = partial(steps.go, session, walk)
     return None
 
 
-class Steps:
+class StepScheduler:
     """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds."""
 
     def __init__(self, clock: Any, timer: Callable[[], float]) -> None:
@@ -96,9 +96,9 @@ class Steps:
     def _run_slice(self) -> None:
         """Run the first walk for one time slice, and requeue it if it is unfinished."""
         session, walk, done, result = self._running[0]
-        if session.server.aside.away:
+        if session.server.scheduler.suspended:
             # A suspended script's partial writes must not be visible.
-            session.server.aside.after(self._run_slice)
+            session.server.scheduler.after(self._run_slice)
             return
         end = self._timer() + STEP_SECONDS
         reply: bytes | Pieces | None = None

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.levels import QUORUM
-from hypercache.resp.execution.call import OUT_OF_MEMORY, ComesLaterError, call
+from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import error
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
     """Run a data command locally. The caller counts it. Raises ComesLaterError if it has to wait."""
-    if session.server.aside.away:
+    if session.server.scheduler.suspended:
         # Resubmit, because its keys may move while the script is suspended.
-        raise ComesLaterError(lambda done: session.server.aside.after(partial(submit, session, request, done)))
+        raise DeferredReplyError(lambda done: session.server.scheduler.after(partial(submit, session, request, done)))
     if entry.denies_oom and not session.keyspace.has_room(session.store):
         return error(OUT_OF_MEMORY)
     if session.server.write_refusal and "write" in entry.flags:
@@ -36,7 +36,7 @@ def finish_call(session: Session, reply: bytes | None) -> bytes:
     if reply is None:
         start, session.later = session.later, None
         assert start is not None, "a command without a reply must defer it"
-        raise ComesLaterError(start)
+        raise DeferredReplyError(start)
     waiting = session.server.waiting
     if waiting is not None and waiting.pending:
         # Blocked clients come before the next command of a pipeline.
@@ -52,7 +52,7 @@ def needs_declared_keys(store: StoreLike) -> bool:
     return store.level == QUORUM or store.source is not None
 
 
-def runs_at_once(session: Session) -> bool:
+def runs_locally(session: Session) -> bool:
     """Return True if all commands on the selected store run locally and immediately. Replies may still wait for the disk."""
     store, router = session.store, session.server.router
     if session.clustered or store.log is not None or needs_declared_keys(store):
@@ -60,10 +60,10 @@ def runs_at_once(session: Session) -> bool:
     return router is None or (not router.relays and router.owned(store) is None)
 
 
-def _answer(session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+def _call_and_reply(session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
     try:
         reply = call_here(session, entry, request)
-    except ComesLaterError as late:
+    except DeferredReplyError as late:
         late.start(done)
     else:
         done(reply)
@@ -77,7 +77,7 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
     log = store.log
     if log is not None and entry.runs_script:
         # A script command accesses the log itself.
-        _answer(session, entry, request, done)
+        _call_and_reply(session, entry, request, done)
         return
     if log is not None:
         refusal = log.refuses(entry, request)
@@ -88,7 +88,7 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
         elif "write" in entry.flags:
             log.write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
         else:
-            log.read(lambda failure: _answer(session, entry, request, done) if failure is None else done(error(failure)))
+            log.read(lambda failure: _call_and_reply(session, entry, request, done) if failure is None else done(error(failure)))
         return
 
     def on_replies(replies: Sequence[bytes] | bytes) -> None:

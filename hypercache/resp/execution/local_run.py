@@ -6,7 +6,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.execution.call import ComesLaterError
+from hypercache.resp.execution.call import DeferredReplyError
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import error
 
@@ -41,7 +41,7 @@ def run_here(
         try:
             for entry, request in zip(entries, requests, strict=True):
                 replies.append(call(entry, request))
-        except ComesLaterError as late:
+        except DeferredReplyError as late:
             _Pipeline(store, entries, requests, call, done, until, replies).wait_for(late)
             return None
 
@@ -50,7 +50,7 @@ def run_here(
 
         guard = store.guard
         return None if guard is not None and guard.hold(entries, requests, released) else replies
-    return _Pipeline(store, entries, requests, call, done, until).go_on()
+    return _Pipeline(store, entries, requests, call, done, until).resume()
 
 
 class _Pipeline:
@@ -112,7 +112,7 @@ class _Pipeline:
         # The error of a failed wait. Later commands fail with it without waiting.
         self._refusal: str | None = None
 
-    def go_on(self) -> list[bytes] | None:
+    def resume(self) -> list[bytes] | None:
         """Run commands until one has to wait. Return the replies if all are available."""
         while len(self._replies) < len(self._entries):
             if not (self._prepare() and self._run()):
@@ -148,9 +148,9 @@ class _Pipeline:
             self._failures[index] = failure
         self._missing -= 1
         if not self._missing and self._run():
-            self._tell(self.go_on())
+            self._deliver(self.resume())
 
-    def _tell(self, replies: list[bytes] | None) -> None:
+    def _deliver(self, replies: list[bytes] | None) -> None:
         if replies is not None:
             self._done(replies)
 
@@ -174,7 +174,7 @@ class _Pipeline:
                 if failure is None:
                     try:
                         replies.append(self._call(entry, requests[index]))
-                    except ComesLaterError as late:
+                    except DeferredReplyError as late:
                         self.wait_for(late)
                         return False
                     self._ran.append(index)
@@ -183,22 +183,22 @@ class _Pipeline:
                 if pinned:
                     store.unpin(pinned.popleft())
         finally:
-            self._let_go()
+            self._unpin_all()
         self._ahead *= 2
         return True
 
-    def _let_go(self) -> None:
+    def _unpin_all(self) -> None:
         """Unpin the keys of the prepared commands."""
         while self._pinned:
             self._store.unpin(self._pinned.popleft())
 
-    def wait_for(self, late: ComesLaterError) -> None:
+    def wait_for(self, late: DeferredReplyError) -> None:
         """Resume when the next command's deferred reply arrives."""
 
         def on_reply(reply: bytes) -> None:
             self._ran.append(len(self._replies))
             self._replies.append(reply)
-            self._tell(self.go_on())
+            self._deliver(self.resume())
 
         late.start(on_reply)
 
@@ -213,7 +213,7 @@ class _Pipeline:
         if store.source is not None:
             self._waiting_keys = self._keys_of(index)
             store.pin(self._waiting_keys)
-            self._let_go()
+            self._unpin_all()
         # Prefetching may be wasted from now on, so shrink the window.
         self._ahead = _AHEAD_COUNT
         self._size = self._size or sum(sum(map(len, each)) for each in self._requests[index:])
@@ -222,11 +222,11 @@ class _Pipeline:
     def _released(self, failure: str | None) -> None:
         if failure != NOT_YET:
             self._refusal = failure
-            self._tell(self.go_on())
+            self._deliver(self.resume())
             return
         self._store.unpin(self._waiting_keys)
         self._replies += [error(NOT_YET)] * (len(self._entries) - len(self._replies))
-        self._tell(self._guarded())
+        self._deliver(self._guarded())
 
     def _guarded(self) -> list[bytes] | None:
         """Return the replies, or None if the store's guard delays them."""

@@ -29,7 +29,7 @@ LEFT: Final = object()
 """The value that the greenlet returns when the work is suspended."""
 
 
-class Aside:
+class ScriptScheduler:
     """Runs one suspendable piece of work at a time."""
 
     def __init__(self, server: ServerContext) -> None:
@@ -37,18 +37,18 @@ class Aside:
         self._clock: Any = None
         # Runs work in the greenlet, and returns its result or the suspension marker. None without a clock.
         self.switch: Callable[[Work], Any] | None = None
-        self.away = False
+        self.suspended = False
         self.abandoned = False  # whether the suspended work will never end
         self.closed = False  # whether new work is refused because the node is stopping
         # The suspended command, if known, and a callback that runs before its reply is delivered.
         self.entry: Command | None = None
         self.on_end: Callable[[], None] | None = None
-        self.came_back: Callable[[], None] = lambda: None  # called after suspended work has ended
+        self.on_idle: Callable[[], None] = lambda: None  # called after suspended work has ended
         # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
-        self._until = 0.0
-        self._stack: Any = None
-        self._suspended: Session | None = None
+        self._slice_end = 0.0
+        self._greenlet: Any = None
+        self._suspended_session: Session | None = None
         self._resumption: Any = None
         self._done: Callable[[bytes], None] | None = None
         # Callbacks that wait for the suspended work to end.
@@ -62,12 +62,12 @@ class Aside:
     @clock.setter
     def clock(self, clock: Any) -> None:
         self._clock = clock
-        self._stack = greenlet(self._serve)
-        self.switch = self._stack.switch
+        self._greenlet = greenlet(self._serve)
+        self.switch = self._greenlet.switch
 
     def run(self, session: Session, work: Work) -> bytes | None:
         """Run work. Returns None if the reply is deferred through `Session.later`. Raises CommandError after `close`."""
-        if self.switch is None or self.is_within:
+        if self.switch is None or self.in_greenlet:
             return work()
         if self.closed:
             raise CommandError("ERR this node is stopping; the script was not run")
@@ -85,13 +85,13 @@ class Aside:
     def leave(self, session: Session) -> None:
         """Record that the work is suspended, and defer its reply through `Session.later`."""
         self._began_ms = session.keyspace.now_ms
-        self._set_suspended(away=True)
+        self._set_suspended(suspended=True)
         self._resumption = self._clock.callLater(0, self._resume)
-        self._suspended, session.later = session, self._wait
+        self._suspended_session, session.later = session, self._wait
 
     def has_suspended(self, session: Session) -> bool:
         """Return whether the reply that a session has just deferred is that of the suspended work."""
-        return session is self._suspended and self._done is None
+        return session is self._suspended_session and self._done is None
 
     def close(self) -> None:
         """Refuse new work."""
@@ -105,7 +105,7 @@ class Aside:
 
     def answer(self, session: Session, work: Work, done: Callable[[bytes], None]) -> None:
         """Run work as soon as nothing is suspended. ``done`` is called with the reply or error, now or later."""
-        if self.away:
+        if self.suspended:
             self.after(partial(self.answer, session, work, done))
             return
         try:
@@ -119,21 +119,21 @@ class Aside:
         assert start is not None, "the reply was deferred"
         start(done)
 
-    def look(self) -> None:
+    def maybe_yield(self) -> None:
         """Suspend if the time slice is over. The work calls this periodically."""
-        if not self.is_within:
+        if not self.in_greenlet:
             return
         now = self._clock.seconds()
-        if not self._until:
-            self._until = now + ASIDE_FIRST_SECONDS
-        elif now >= self._until:
-            self._stack.parent.switch(LEFT)
-            self._until = self._clock.seconds() + ASIDE_SLICE_SECONDS
+        if not self._slice_end:
+            self._slice_end = now + ASIDE_FIRST_SECONDS
+        elif now >= self._slice_end:
+            self._greenlet.parent.switch(LEFT)
+            self._slice_end = self._clock.seconds() + ASIDE_SLICE_SECONDS
 
     @property
-    def is_within(self) -> bool:
+    def in_greenlet(self) -> bool:
         """Whether the caller is running inside the work's greenlet."""
-        return self._stack is not None and getcurrent() is self._stack
+        return self._greenlet is not None and getcurrent() is self._greenlet
 
     def after(self, then: Callable[[], None]) -> None:
         """Register a callback for when the suspended work has ended."""
@@ -142,8 +142,8 @@ class Aside:
     def _wait(self, done: Callable[[bytes], None]) -> None:
         self._done = done
 
-    def _set_suspended(self, *, away: bool) -> None:
-        self.away = away
+    def _set_suspended(self, *, suspended: bool) -> None:
+        self.suspended = suspended
         self._server.choose_engine()
 
     def _resume(self) -> None:
@@ -151,13 +151,13 @@ class Aside:
         keyspace = self._server.keyspace
         now_ms = keyspace.now_ms
         keyspace.advance(self._began_ms)
-        result = self._stack.switch(None)
+        result = self._greenlet.switch(None)
         keyspace.advance(now_ms)
         if result is LEFT:
             self._resumption = self._clock.callLater(0, self._resume)
             return
-        self._set_suspended(away=False)
-        on_end, self.on_end, self.entry, self._suspended = self.on_end, None, None, None
+        self._set_suspended(suspended=False)
+        on_end, self.on_end, self.entry, self._suspended_session = self.on_end, None, None, None
         if on_end is not None:
             on_end()
         done, self._done = self._done, None
@@ -166,13 +166,13 @@ class Aside:
         callbacks, self._callbacks = self._callbacks, []
         for each in callbacks:
             each()
-        self.came_back()
+        self.on_idle()
 
     def _serve(self, work: Work) -> None:
         """Main loop of the greenlet."""
         leave = getcurrent().parent.switch
         while True:
-            self._until = 0.0
+            self._slice_end = 0.0
             result: Any
             try:
                 result = work()

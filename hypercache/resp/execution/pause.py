@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
-HEARD_ELSEWHERE: Final = frozenset(("pfcount", "publish", "spublish"))
+MAY_REPLICATE: Final = frozenset(("pfcount", "publish", "spublish"))
 """Commands without the write flag that Redis treats as writes, because they update a cached count or deliver messages."""
 _PAUSES: Final = ("client|unpause", "client|pause")
 
@@ -33,7 +33,7 @@ def is_paused(session: Session, entry: Command, request: list[bytes]) -> bool:
 def _writes(session: Session, entry: Command, request: list[bytes]) -> bool:
     if entry.runs_script and "write" in entry.flags:
         return not _script_flags(session, entry, request) & ScriptFlag.NO_WRITES
-    return "write" in entry.flags or entry.name in HEARD_ELSEWHERE
+    return "write" in entry.flags or entry.name in MAY_REPLICATE
 
 
 def _script_flags(session: Session, entry: Command, request: list[bytes]) -> ScriptFlag:

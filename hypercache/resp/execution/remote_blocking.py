@@ -31,13 +31,13 @@ AWAIT: Final = "hypercache.await"
 NOTHING: Final = "none"
 """The type name of a missing key, as in TYPE."""
 
-LASTING: Final = "stream"
+NON_CONSUMING_TYPE: Final = "stream"
 """The type whose reads do not consume data."""
 
 _MORE: Final = b":2\r\n"
 """The key has data, and the subscription stays active for more."""
 
-LOOKOUT_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
+SUBSCRIPTION_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
 """Lifetime of a subscription on the owning node. It is renewed earlier."""
 
 
@@ -47,7 +47,7 @@ def kind_of(store: StoreLike, key: bytes) -> str:
     return NOTHING if value is None else type_of(value).name
 
 
-class Lookouts:
+class RemoteSubscriptions:
     """This node's subscriptions to remote keys. ``on_ready`` is called with the store, the key and its current type."""
 
     def __init__(self, server: ServerContext, clock: Any, on_ready: Callable[[StoreLike, bytes, str], None]) -> None:
@@ -59,10 +59,10 @@ class Lookouts:
         # Keys that were reported as ready, and that their primary reserves for this node's clients.
         self._reserved: set[tuple[str, bytes, str]] = set()
         self._unsent: dict[tuple[StoreLike, str], list[bytes]] = {}
-        self._turn: Any = None
+        self._flush_call: Any = None
         server.channels.came = self._on_notified
 
-    def ask(self, store: StoreLike, key: bytes, kind: str, *, again: bool = False) -> None:
+    def subscribe(self, store: StoreLike, key: bytes, kind: str, *, again: bool = False) -> None:
         """Request a notification when a key has a value of a type. ``again`` renews an existing subscription."""
         name = store.name, key, kind
         if name in self._subscribed and not again:
@@ -73,8 +73,8 @@ class Lookouts:
 
     def _send_soon(self, store: StoreLike, key: bytes, kind: str) -> None:
         self._unsent.setdefault((store, kind), []).append(key)
-        if self._turn is None:
-            self._turn = self._clock.callLater(0, self._flush)
+        if self._flush_call is None:
+            self._flush_call = self._clock.callLater(0, self._flush)
 
     def forget(self, store: StoreLike, key: bytes, kind: str) -> bool:
         """Cancel a subscription and return whether it existed."""
@@ -85,7 +85,7 @@ class Lookouts:
         return self._subscribed.pop(name, None) is not None
 
     def _flush(self) -> None:
-        self._turn = None
+        self._flush_call = None
         unsent, self._unsent = self._unsent, {}
         for (store, kind), keys in unsent.items():
             internal = Session(0, self._server.keyspace, self._server, store.now_ms)
@@ -116,11 +116,13 @@ class Lookouts:
     def _on_notified(self, name: str, key: bytes, kind: str, found: str) -> None:
         store = self._subscribed.pop((name, key, kind), None)
         if store is not None:
-            if kind != LASTING:
+            if kind != NON_CONSUMING_TYPE:
                 self._reserved.add((name, key, kind))
             self._on_ready(store, key, found)
         elif (
-            kind != LASTING and (name, key, kind) not in self._reserved and (store := self._server.keyspace.named(name)) is not None
+            kind != NON_CONSUMING_TYPE
+            and (name, key, kind) not in self._reserved
+            and (store := self._server.keyspace.named(name)) is not None
         ):
             # The blocked clients are gone, so release the key.
             self._send_soon(store, key, NOTHING)
@@ -155,6 +157,6 @@ def await_(session: Session, args: list[bytes]) -> bytes:
         if waiting is not None and kind == NOTHING:
             waiting.release(session.asker, store, key)
         elif waiting is not None:
-            waiting.watch(session.asker, store, key, kind, notified=has_data and kind != LASTING)
-        replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == LASTING else ONE)
+            waiting.watch(session.asker, store, key, kind, notified=has_data and kind != NON_CONSUMING_TYPE)
+        replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == NON_CONSUMING_TYPE else ONE)
     return array(replies)

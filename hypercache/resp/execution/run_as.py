@@ -22,10 +22,10 @@ _AS: Final = "hypercache.as"
 def as_user(session: Session, entry: Command, request: list[bytes]) -> list[bytes]:
     """Wrap a restricted user's script request for forwarding. Other requests are returned unchanged."""
     account = session.account
-    if account.rights is None or not entry.runs_script:
+    if account.permissions is None or not entry.runs_script:
         return request
     keys = [request[i] for i in key_places(entry, request)]
-    return [_AS.encode(), account.name.encode(), account.user.shown(), b"%d" % len(keys), *keys, *request]
+    return [_AS.encode(), account.name.encode(), account.user.format(), b"%d" % len(keys), *keys, *request]
 
 
 def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
@@ -33,7 +33,7 @@ def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
     return range(4, 4 + count) if count < len(request) - 4 else ()
 
 
-def own_request(request: list[bytes]) -> list[bytes]:
+def unwrap_request(request: list[bytes]) -> list[bytes]:
     """Unwrap a forwarded request."""
     return request[4 + len(_keys_of(request)) :] if request[0] == _AS.encode() else request
 
@@ -50,11 +50,11 @@ def own_request(request: list[bytes]) -> list[bytes]:
 )
 def as_(session: Session, args: list[bytes]) -> bytes | None:
     """Run a request as a user: ``name rules numkeys key … command argument …``."""
-    request = own_request(args)
+    request = unwrap_request(args)
     entry = session.server.table.resolve(request)
     if entry is None or not entry.runs_script or entry.name == _AS or not entry.accepts(len(request)):
         raise CommandError("ERR not a script command")
-    before, session.account = session.account, session.server.users.guest(args[1], args[2])
+    before, session.account = session.account, session.server.users.remote_account(args[1], args[2])
     try:
         reply = entry.function(session, request)
     except CommandError:

@@ -21,7 +21,7 @@ def read_time(session: Session) -> int:
     return max(session.store.now_ms, session.keyspace.now_ms)
 
 
-def at_moment(session: Session, request: Sequence[bytes]) -> list[bytes]:
+def with_fixed_time(session: Session, request: Sequence[bytes]) -> list[bytes]:
     """Wrap a request so that it always runs with the store's current time."""
     return [_AT.encode(), b"%d" % session.store.now_ms, *request]
 

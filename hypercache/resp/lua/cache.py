@@ -23,7 +23,7 @@ class Script(msgspec.Struct, eq=False):
     name: bytes  # the digest or function name, used in error messages
     body: Any  # the compiled chunk for `Runtime.run`
     flags: ScriptFlag
-    world: Any  # the `Runtime` that compiled it
+    runtime: Any  # the `Runtime` that compiled it
     text: bytes = b""
     named: bool = True  # True for a script, which uses KEYS and ARGV; False for a function
     stays: bool = False  # kept until SCRIPT FLUSH; a script that was only passed to EVAL may be evicted
@@ -32,17 +32,17 @@ class Script(msgspec.Struct, eq=False):
     def prepare(self) -> None:
         """Register the script with the compiled core, if possible."""
         flags = self.flags
-        self.known = self.world.known(
+        self.known = self.runtime.known(
             self.body, named=self.named, is_plain=bool(flags & ScriptFlag.PLAIN), reads_only=bool(flags & ScriptFlag.NO_WRITES)
         )
 
 
-class Scripts:
+class ScriptCache:
     """The script cache: scripts that were loaded, evaluated or fetched from another node."""
 
     def __init__(self, make_runtime: Callable[[], Runtime]) -> None:
         self._make_runtime = make_runtime
-        self._world: Runtime | None = None
+        self._runtime: Runtime | None = None
         self._by_text: dict[bytes, Script] = {}
         self._by_digest: dict[bytes, Script] = {}
         # Evictable scripts in LRU order.
@@ -60,8 +60,8 @@ class Scripts:
 
     def begin(self) -> None:
         """Create the Lua runtime if it does not exist yet."""
-        if self._world is None:
-            self._world = self._make_runtime()
+        if self._runtime is None:
+            self._runtime = self._make_runtime()
 
     def _find_text(self, text: bytes) -> Script | None:
         try:
@@ -73,14 +73,14 @@ class Scripts:
     @property
     def used_bytes(self) -> int:
         """Memory used by scripts, excluding the runtime's baseline."""
-        return 0 if self._world is None else self._world.used_bytes
+        return 0 if self._runtime is None else self._runtime.used_bytes
 
     def get(self, digest: bytes) -> Script | None:
         """Look up a script by digest, ignoring case. Returns None if it is not cached."""
         script = self._by_digest.get(digest) or self._by_digest.get(digest.lower())
         return script if script is None or script.stays else self._touch(script)
 
-    def may_be_elsewhere(self, digest: bytes) -> bool:
+    def should_fetch(self, digest: bytes) -> bool:
         """Return True if a script is not cached and the other nodes were not just queried for it."""
         if self.get(digest) is not None:
             return False
@@ -102,7 +102,7 @@ class Scripts:
 
     def flush(self) -> None:
         """Remove all scripts and discard their Lua state."""
-        self._world = None
+        self._runtime = None
         for each in (self._by_text, self._by_digest, self._evaluated):
             each.clear()
 
@@ -116,13 +116,13 @@ class Scripts:
 
         flags, header = read_script_flags(text)
         self.begin()
-        assert self._world is not None
+        assert self._runtime is not None
         try:
-            body = self._world.compile(text[header:])
+            body = self._runtime.compile(text[header:])
         except ScriptError as error:
             raise CommandError(f"ERR Error compiling script (new function): {error}") from None
         digest = sha1hex(text)
-        script = self._by_text[text] = self._by_digest[digest] = Script(digest, body, flags, self._world, text)
+        script = self._by_text[text] = self._by_digest[digest] = Script(digest, body, flags, self._runtime, text)
         script.prepare()
         if len(self._evaluated) >= SCRIPTS_EVALUATED_MAX_COUNT:
             self._evict_one()
@@ -138,7 +138,7 @@ class Scripts:
             oldest.known.used = False
             self._evaluated[oldest.name] = oldest
         del self._by_text[oldest.text], self._by_digest[oldest.name]
-        oldest.world.forget(oldest.known)
+        oldest.runtime.forget(oldest.known)
 
 
 class _Loaded(msgspec.Struct, eq=False):
@@ -148,13 +148,13 @@ class _Loaded(msgspec.Struct, eq=False):
     callbacks: dict[str, Any]  # compiled functions by name
 
 
-class Functions:
+class FunctionCache:
     """The functions of the cluster's libraries, loaded on demand. ``loading`` is called before a library's code runs."""
 
     def __init__(self, make_runtime: Callable[[], Runtime], loading: Callable[[], None]) -> None:
         self._make_runtime = make_runtime
         self._loading = loading
-        self._world: Runtime | None = None
+        self._runtime: Runtime | None = None
         self._loaded: dict[str, _Loaded] = {}
         # The last seen libraries, the library of each function, and the functions called so far.
         self._libraries: Mapping[str, Library] = {}
@@ -167,11 +167,11 @@ class Functions:
 
         header = read_header(code)
         assert header is not None, "the header was validated"
-        if self._world is None:
-            self._world = self._make_runtime()
+        if self._runtime is None:
+            self._runtime = self._make_runtime()
         self._loading()
         try:
-            found = self._world.library(code[header.size :])
+            found = self._runtime.library(code[header.size :])
         except ScriptError as error:
             raise CommandError(f"ERR {error}") from None
         self._loaded[name] = _Loaded(code, {each.name.decode(): each.callback for each in found})
@@ -182,12 +182,12 @@ class Functions:
     def get(self, name: bytes, libraries: Mapping[str, Library]) -> Script | None:
         """Look up a function by name, ignoring case. Returns None if unknown; raises CommandError if its library fails to load."""
         if libraries is not self._libraries:
-            self._follow(libraries)
+            self._refresh(libraries)
         return self._scripts.get(name) or self._resolve(name)
 
-    def _follow(self, libraries: Mapping[str, Library]) -> None:
+    def _refresh(self, libraries: Mapping[str, Library]) -> None:
         for script in self._scripts.values():
-            script.world.forget(script.known)
+            script.runtime.forget(script.known)
         self._libraries, self._scripts = libraries, {}
         self._library_of = {each.name.lower(): (library, each) for library in libraries.values() for each in library.functions}
         for name in self._loaded.keys() - libraries.keys():
@@ -203,7 +203,7 @@ class Functions:
             self.load(library.name, library.code)
             loaded = self._loaded[library.name]
         body = loaded.callbacks[function.name]
-        script = Script(function.name.encode(), body, flags_named(function.flags), self._world, named=False)
+        script = Script(function.name.encode(), body, flags_named(function.flags), self._runtime, named=False)
         script.prepare()
         self._scripts[name] = script
         return script

@@ -31,7 +31,7 @@ _BY_DIGEST: Final = (b"evalsha", b"evalsha_ro")
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
 
-def places_of_keys(request: Sequence[bytes]) -> Sequence[int]:
+def script_key_indexes(request: Sequence[bytes]) -> Sequence[int]:
     """Return the key indexes of ``name script numkeys key …``."""
     count = int(request[2]) if len(request) > 2 and request[2].isdigit() else 0
     return range(3, 3 + count) if count <= len(request) - 3 else ()
@@ -45,14 +45,14 @@ def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunctio
         -3,
         "noscript readonly stale" if reads_only else "noscript write stale",
         summary,
-        find_keys=places_of_keys,
+        find_keys=script_key_indexes,
         group=_GROUP,
         since=since,
         runs_script=True,
     )
 
 
-def count_of_keys(args: list[bytes], refusal: str = "value is not an integer or out of range") -> int:
+def parse_script_numkeys(args: list[bytes], refusal: str = "value is not an integer or out of range") -> int:
     """Parse ``numkeys``. Raises CommandError if it is negative or exceeds the arguments."""
     count = parse_int(args[2], refusal)
     if count > len(args) - 3:
@@ -62,7 +62,7 @@ def count_of_keys(args: list[bytes], refusal: str = "value is not an integer or 
     return count
 
 
-def for_nodes(function: CommandFunction) -> CommandFunction:
+def forward_from_proxy(function: CommandFunction) -> CommandFunction:
     """Decorator that makes a proxy, which runs no scripts, forward the command to a node."""
 
     @wraps(function)
@@ -80,7 +80,7 @@ def for_nodes(function: CommandFunction) -> CommandFunction:
 
 
 def _evaluate(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
-    count_of_keys(args)
+    parse_script_numkeys(args)
     scripting = session.server.scripting
     return scripting.run(session, scripting.scripts.of(args[1]), args, reads_only=reads_only)
 
@@ -88,9 +88,9 @@ def _evaluate(session: Session, args: list[bytes], *, reads_only: bool) -> bytes
 def _evaluate_sha(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | None:
     if len(args[1]) != _SHA_BYTES:
         raise CommandError(_NO_SCRIPT)
-    count_of_keys(args)
+    parse_script_numkeys(args)
     scripting = session.server.scripting
-    if not session.server.aside.is_within and fetch(session, args, [args]):
+    if not session.server.scheduler.in_greenlet and fetch(session, args, [args]):
         return None
     script = scripting.scripts.get(args[1])
     if script is None:
@@ -106,7 +106,7 @@ def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) 
     if session.server.router is None:
         return False
     scripts = session.server.scripting.scripts
-    digests = [each[1] for each in calls if each[0].lower() in _BY_DIGEST and len(each) > 1 and scripts.may_be_elsewhere(each[1])]
+    digests = [each[1] for each in calls if each[0].lower() in _BY_DIGEST and len(each) > 1 and scripts.should_fetch(each[1])]
     if not digests:
         return False
 
@@ -116,11 +116,11 @@ def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) 
                 scripts.miss(digest)
         submit(session, request, done)
 
-    session.later = lambda done: find_elsewhere(session, digests, lambda: found(done))
+    session.later = lambda done: fetch_from_peers(session, digests, lambda: found(done))
     return True
 
 
-def find_elsewhere(session: Session, digests: Sequence[bytes], then: Callable[[], None]) -> None:
+def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[[], None]) -> None:
     """Fetch missing scripts from the other nodes, then call ``then``."""
     router, scripts = session.server.router, session.server.scripting.scripts
     missing = [digest for digest in dict.fromkeys(digests) if scripts.get(digest) is None]
@@ -186,14 +186,14 @@ def script_forget(session: Session, args: list[bytes]) -> bytes:
 
 
 @_command("script|load", 3, _FLAGS, "Loads a server-side Lua script.", since=_SINCE)
-@for_nodes
+@forward_from_proxy
 def load(session: Session, args: list[bytes]) -> bytes:
     """Cache a script and reply with its digest."""
     return bulk(session.server.scripting.scripts.of(args[2], stays=True).name)
 
 
 @_command("script|exists", -3, _FLAGS, "Determines whether scripts are known.", since=_SINCE)
-@for_nodes
+@forward_from_proxy
 def exists(session: Session, args: list[bytes]) -> bytes | None:
     """Reply for each digest whether any node has the script."""
     scripts, digests = session.server.scripting.scripts, args[2:]
@@ -203,12 +203,12 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
 
     if session.server.router is None or None not in map(scripts.get, digests):
         return found()
-    session.later = lambda done: find_elsewhere(session, digests, lambda: done(found()))
+    session.later = lambda done: fetch_from_peers(session, digests, lambda: done(found()))
     return None
 
 
 @_command("script|flush", -2, _FLAGS, "Removes all scripts, at all nodes.", since=_SINCE)
-@for_nodes
+@forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Flush the script caches of all nodes: ``FLUSH [ASYNC|SYNC]``."""
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC")):
@@ -246,7 +246,7 @@ def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
 
 
 @_command("script|kill", 2, f"{_FLAGS} allow_busy", "Terminates the running script.", since=_SINCE)
-@for_nodes
+@forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running script, unless it has written."""
     return kill_anywhere(session, b"script")

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.commands.keys.dump import crc64
 from hypercache.resp.glob import Glob
-from hypercache.resp.lua.eval import count_of_keys, for_nodes, kill_anywhere, runs_script
+from hypercache.resp.lua.eval import forward_from_proxy, kill_anywhere, parse_script_numkeys, runs_script
 from hypercache.resp.lua.shebang import read_header
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, bulks, described, nil, set_of, simple, text
 from hypercache.resp.table import command, container
-from hypercache.scripting.libraries import Library, LibraryFunction, twin_of
+from hypercache.scripting.libraries import Library, LibraryFunction, duplicate_function
 from hypercache.values.rdb import dump_libraries, is_sound, restore_libraries
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ _changes_libraries = partial(_command, belongs="scripting write", wants=lambda r
 
 
 @_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.")
-@for_nodes
+@forward_from_proxy
 def load(session: Session, args: list[bytes]) -> None:
     """Create a library: ``LOAD [REPLACE] code``."""
     libraries = _libraries(session)
@@ -88,7 +88,7 @@ def load(session: Session, args: list[bytes]) -> None:
         return f"ERR Library '{name}' already exists" if name in before and not (replace or session.clustered) else ""
 
     library = read_library(session, args[-1], check_name)
-    duplicate = twin_of([*(each for name, each in before.items() if name != library.name), library])
+    duplicate = duplicate_function([*(each for name, each in before.items() if name != library.name), library])
     if duplicate:
         raise CommandError(f"ERR Function {duplicate} already exists")
 
@@ -102,7 +102,7 @@ def load(session: Session, args: list[bytes]) -> None:
 
 
 @_changes_libraries("function|delete", 3, _FLAGS, "Deletes a library and its functions.")
-@for_nodes
+@forward_from_proxy
 def delete(session: Session, args: list[bytes]) -> None:
     libraries = _libraries(session)
     name = args[2].decode("utf-8", "replace")
@@ -112,7 +112,7 @@ def delete(session: Session, args: list[bytes]) -> None:
 
 
 @_changes_libraries("function|flush", -2, _FLAGS, "Deletes all libraries and functions.")
-@for_nodes
+@forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Delete all libraries: ``FLUSH [ASYNC|SYNC]``."""
     if len(args) > 3:
@@ -127,7 +127,7 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
 
 
 @_command("function|list", -2, _FLAGS, "Returns information about all libraries.")
-@for_nodes
+@forward_from_proxy
 def list_(session: Session, args: list[bytes]) -> bytes:
     """List libraries: ``LIST [LIBRARYNAME pattern] [WITHCODE]``."""
     with_code, pattern = False, None
@@ -175,21 +175,21 @@ def _function_reply(resp: int, function: LibraryFunction) -> bytes:
 
 
 @_command("function|kill", 2, _WHILE_BUSY, "Terminates the running function.")
-@for_nodes
+@forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running function, unless it has written."""
     return kill_anywhere(session, b"function")
 
 
 @_command("function|stats", 2, _WHILE_BUSY, "Describes the running function.")
-@for_nodes
+@forward_from_proxy
 def stats(session: Session, args: list[bytes]) -> bytes:
     """Reply with the running function and the numbers of libraries and functions."""
     scripting, resp = session.server.scripting, session.resp
     run, running = scripting.running, nil(session.resp)
     if run is not None:
         if run.script.named:
-            raise CommandError(scripting.busy_line)
+            raise CommandError(scripting.busy_error)
         duration = int((scripting.seconds() - run.since) * 1000)
         running = described(resp, {"name": bulk(run.script.name), "command": bulks(run.request), "duration_ms": duration})
     libraries = _libraries(session).all().values()
@@ -207,7 +207,7 @@ def _call(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | N
     function = None if libraries is None else scripting.functions.get(args[1], libraries.all())
     if function is None:
         raise CommandError("ERR Function not found")
-    count_of_keys(args, "Bad number of keys provided")
+    parse_script_numkeys(args, "Bad number of keys provided")
     return scripting.run(session, function, args, reads_only=reads_only)
 
 
@@ -226,13 +226,13 @@ _POLICIES: Final = (b"FLUSH", b"APPEND", b"REPLACE")
 
 
 @_command("function|dump", 2, _FLAGS, "Dumps all libraries.")
-@for_nodes
+@forward_from_proxy
 def dump(session: Session, args: list[bytes]) -> bytes:
     return bulk(dump_libraries([library.code for library in _libraries(session).all().values()], crc64))
 
 
 @_changes_libraries("function|restore", -3, f"{_FLAGS} denyoom", "Restores libraries from a dump.")
-@for_nodes
+@forward_from_proxy
 def restore(session: Session, args: list[bytes]) -> None:
     """Restore libraries from a dump: ``RESTORE dump [FLUSH|APPEND|REPLACE]``."""
     if len(args) > 4:
@@ -253,7 +253,7 @@ def restore(session: Session, args: list[bytes]) -> None:
         if library.name in kept and policy != b"REPLACE" and not session.clustered:
             raise CommandError(f"ERR Library {library.name} already exists")
         kept.pop(library.name, None)
-    duplicate = twin_of([*kept.values(), *found])
+    duplicate = duplicate_function([*kept.values(), *found])
     if duplicate:
         raise CommandError(f"ERR Function {duplicate} already exists")
     session.later = partial(

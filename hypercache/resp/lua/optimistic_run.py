@@ -15,7 +15,7 @@ from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import batch_request, have_changed
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.execution.run_at import at_moment
+from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import error, null_array
 from hypercache.resp.reply_scanner import elements, text_of
@@ -45,7 +45,7 @@ class Draft:
         self._copied: set[bytes] = set()
         self.marks = {key: base.content_mark(key) for key in watched}  # content mark of each key at its first access
         self.writes: list[list[bytes]] = []  # the commands to commit
-        self.fault: bytes | None = None  # error text if the draft was discarded
+        self.abort_error: bytes | None = None  # error text if the draft was discarded
 
     @property
     def is_current(self) -> bool:
@@ -108,11 +108,11 @@ def _make_deterministic(session: Session, entry: Command, request: list[bytes], 
         return [*request[:i], text_of(reply), *request[i + 1 :]]
     if entry.name in ("xclaim", "xautoclaim"):
         # More entries may be idle for long enough when the log applies it.
-        return at_moment(session, request)
+        return with_fixed_time(session, request)
     return request
 
 
-class Turns:
+class KeyLocks:
     """Per-key FIFO locks, which serialize scripts that use the same keys."""
 
     def __init__(self) -> None:
@@ -127,7 +127,7 @@ class Turns:
             ticket.behind += bool(queue)
             queue.append(ticket)
         ticket.end = partial(self._end, acquired)
-        ticket.begin_if_due()
+        ticket.start_if_first()
 
     def _end(self, keys: set[Any]) -> None:
         due = []
@@ -140,7 +140,7 @@ class Turns:
             else:
                 del self._queues[key]
         for ticket in dict.fromkeys(due):
-            ticket.begin_if_due()
+            ticket.start_if_first()
 
 
 class _Ticket:
@@ -151,12 +151,12 @@ class _Ticket:
         self.behind = 0
         self.end: Callable[[], None] = lambda: None
 
-    def begin_if_due(self) -> None:
+    def start_if_first(self) -> None:
         if not self.behind:
             self._begin(self.end)
 
 
-class Attempts:
+class OptimisticRun:
     """Retries work on a Raft store until it commits without conflict. The reply is nil if a ``watched`` key has changed."""
 
     def __init__(self, session: Session, watched: Mapping[bytes, bytes], work: Work, done: Done) -> None:
@@ -179,7 +179,7 @@ class Attempts:
             self._done = ended
             self._attempt()
 
-        self._session.server.scripting.turns.take([(self._store, key) for key in keys], begin)
+        self._session.server.scripting.key_locks.take([(self._store, key) for key in keys], begin)
 
     def _attempt(self) -> None:
         log = self._store.log
@@ -203,11 +203,11 @@ class Attempts:
         internal.store, internal.resp, internal.draft, internal.last_ms = self._store, session.resp, draft, session.last_ms
         internal.account, internal.authenticated, internal.address = session.account, True, session.address
         internal.tracking = session.tracking
-        session.server.aside.answer(internal, lambda: self._work(internal), partial(self._on_result, draft))
+        session.server.scheduler.answer(internal, lambda: self._work(internal), partial(self._on_result, draft))
 
     def _on_result(self, draft: Draft, reply: bytes) -> None:
-        if draft.fault is not None:
-            self._done(error(draft.fault.decode()))
+        if draft.abort_error is not None:
+            self._done(error(draft.abort_error.decode()))
         elif draft.writes:
             submit(self._session, batch_request(draft.marks, (), draft.writes), partial(self._on_committed, reply))
         elif draft.is_current:

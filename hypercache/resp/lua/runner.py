@@ -16,9 +16,9 @@ from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import needs_declared_keys
-from hypercache.resp.execution.pause import HEARD_ELSEWHERE
-from hypercache.resp.lua.cache import Functions, Script, Scripts
-from hypercache.resp.lua.optimistic_run import Attempts, Draft, Turns
+from hypercache.resp.execution.pause import MAY_REPLICATE
+from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
+from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.placement import key_places
@@ -49,7 +49,7 @@ _INTEGER_MAX: Final = 10**17
 """From this value on, an integer has more digits than Redis' ``%.17g`` format prints."""
 
 
-class Run(msgspec.Struct, eq=False):
+class ScriptRun(msgspec.Struct, eq=False):
     """State of the running script."""
 
     script: Script
@@ -67,7 +67,7 @@ class Run(msgspec.Struct, eq=False):
     draft: Draft | None = None  # the overlay that receives its writes on a Raft store
     wrote: bool = False
     read: bool = False
-    fault: bytes | None = None  # error text that aborts the script, once set
+    abort_error: bytes | None = None  # error text that aborts the script, once set
 
 
 class Scripting:
@@ -76,20 +76,20 @@ class Scripting:
     def __init__(self, server: ServerContext) -> None:
         self._server = server
         self._session: Session | None = None
-        self._run: Run | None = None
+        self._run: ScriptRun | None = None
         # Deadline of the library that is being loaded.
         self._loading_until = 0.0
-        self.scripts = Scripts(self._world)
-        self.functions = Functions(self._world, self._begin_loading)
-        self.turns = Turns()  # key locks for scripts on Raft stores
+        self.scripts = ScriptCache(self._new_runtime)
+        self.functions = FunctionCache(self._new_runtime, self._begin_loading)
+        self.key_locks = KeyLocks()  # key locks for scripts on Raft stores
         self.busy_after = BUSY_SECONDS  # seconds until other clients get BUSY errors; 0 for never
-        self.runs_all = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
+        self.allows_noscript = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
         self.warn: Callable[[str], None] = lambda _: None  # logs a warning from the node itself
         self._warned = False
         self.seconds: Callable[[], float] = lambda: 0.0
         self.write_log: Callable[[int, str], None] = lambda *_: None  # logs for scripts; levels 0 (debug) to 3 (warning)
 
-    def _world(self) -> Runtime:
+    def _new_runtime(self) -> Runtime:
         # Imported lazily, so that a node without scripts does not load Lua.
         from hypercache.scripting.runtime import Runtime
 
@@ -136,7 +136,7 @@ class Scripting:
 
             def draft(done: Callable[[bytes], None]) -> None:
                 def work(own: Session) -> bytes:
-                    observed = self._server.observed
+                    observed = self._server.monitor
                     began = observed.timer()
                     reply = self.run(own, script, request, reads_only=reads_only)
                     took = observed.timer() - began
@@ -149,7 +149,7 @@ class Scripting:
             session.later = draft
             return None
         run = self._start_run(session, script, request, reads_only=reads_only)
-        return self._server.aside.run(session, lambda: self._perform(session, run))
+        return self._server.scheduler.run(session, lambda: self._perform(session, run))
 
     def attempt(
         self,
@@ -159,11 +159,11 @@ class Scripting:
         work: Callable[[Session], bytes],
         done: Callable[[bytes], None],
     ) -> None:
-        """Run work that calls scripts on a store of level raft, and commit its writes (`Attempts`)."""
-        Attempts(session, watched, work, done).start(keys)
+        """Run work that calls scripts on a store of level raft, and commit its writes (`OptimisticRun`)."""
+        OptimisticRun(session, watched, work, done).start(keys)
 
     @property
-    def running(self) -> Run | None:
+    def running(self) -> ScriptRun | None:
         """The running script, or None."""
         core = self._server.core
         stage = None if self._run is not None or core is None else core.stage
@@ -180,16 +180,16 @@ class Scripting:
         """Handle the end of a script that the compiled core ran. Return True if it was suspended, so its reply is deferred."""
         self._run = None
         self._script_session().resp = 2
-        return self._server.aside.away
+        return self._server.scheduler.suspended
 
-    def _perform(self, session: Session, run: Run) -> bytes:
+    def _perform(self, session: Session, run: ScriptRun) -> bytes:
         internal = self._script_session()
         before = internal.store
         internal.store, internal.resp, internal.last_ms = session.store, 2, session.last_ms
         script, request = run.script, run.request
         self._run = run
         try:
-            result = script.world.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
+            result = script.runtime.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
         finally:
             self._run = None
             internal.store, internal.resp = before, 2
@@ -198,7 +198,7 @@ class Scripting:
         reply: bytes = result[0] if type(result) is tuple else result
         return reply
 
-    def _start_run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> Run:
+    def _start_run(self, session: Session, script: Script, request: list[bytes], *, reads_only: bool) -> ScriptRun:
         flags, store, keyspace = script.flags, session.store, session.keyspace
         owned = self._owned(session)
         is_full = bool(store.maxmemory or keyspace.maxmemory) and not keyspace.make_room(store)
@@ -226,9 +226,9 @@ class Scripting:
         *,
         reads_only: bool,
         is_full: bool,
-    ) -> Run:
+    ) -> ScriptRun:
         store, keys = session.store, frozenset(request[3 : 3 + int(request[2])])
-        return Run(
+        return ScriptRun(
             script,
             session,
             request,
@@ -252,7 +252,7 @@ class Scripting:
         return run is not None and 0 < self.busy_after <= self.seconds() - run.since
 
     @property
-    def busy_line(self) -> str:
+    def busy_error(self) -> str:
         """The BUSY error text."""
         return _BUSY.format("SCRIPT" if self.running is None or self.running.script.named else "FUNCTION")
 
@@ -267,22 +267,22 @@ class Scripting:
                 "script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
             )
         if run.script.named is not named:
-            raise CommandError(self.busy_line)
-        run.fault = _KILLED
+            raise CommandError(self.busy_error)
+        run.abort_error = _KILLED
 
     def stop(self) -> bool:
         """Abort the running script if that leaves no partial writes. Return True if it will end.
 
         That is the case if it runs on a draft, or if it has not written and is not part of a transaction.
         """
-        run, entry = self.running, self._server.aside.entry
+        run, entry = self.running, self._server.scheduler.entry
         if run is None:
             return False
         if run.draft is not None:
-            run.fault = run.draft.fault = _STOPPED
+            run.abort_error = run.draft.abort_error = _STOPPED
         elif not run.wrote and entry is not None and entry.runs_script:
-            run.fault = _STOPPED
-        return run.fault is not None
+            run.abort_error = _STOPPED
+        return run.abort_error is not None
 
     # Host interface
 
@@ -306,8 +306,8 @@ class Scripting:
                 entry.rejections += 1
             return refusal.encode(), b"refused"
         entry.calls += 1
-        if server.observed.monitors:
-            server.observed.show(session, request)
+        if server.monitor.monitors:
+            server.monitor.show(session, request)
         if run.draft is not None:
             if entry.name == "select":
                 return _OTHER_STORE, b"refused"
@@ -318,11 +318,11 @@ class Scripting:
             reply = call(session, entry, request)
             if entry.touches_session and not self._may_use(run, session):
                 return _OTHER_STORE, b"refused"
-        entry.durations.record(server.observed.took_ns)
+        entry.durations.record(server.monitor.took_ns)
         if reply is None:
             session.later = None
             return _NOT_ALLOWED.encode(), b"refused"
-        if len(reply) > _LONG_BYTES and not run.script.world.has_room(len(reply)):
+        if len(reply) > _LONG_BYTES and not run.script.runtime.has_room(len(reply)):
             return _TOO_LONG, b"refused"
         kind = reply[0]
         if kind == _COLON:
@@ -333,7 +333,7 @@ class Scripting:
             server.count_error_in_script(entry, reply)
         return reply, b"reply"
 
-    def _may_use(self, run: Run, session: Session) -> bool:
+    def _may_use(self, run: ScriptRun, session: Session) -> bool:
         """Return True if the script may use the store that it selected. Otherwise switch back to the previous one."""
         if session.store is not run.store:
             if run.owned is not None or not all(map(_is_plain, (run.store, session.store))):
@@ -342,24 +342,24 @@ class Scripting:
             run.store = session.store
         return True
 
-    def _check_command(self, run: Run, entry: Command | None, request: list[bytes]) -> str:
+    def _check_command(self, run: ScriptRun, entry: Command | None, request: list[bytes]) -> str:
         """Return the error text if the script may not run a command, otherwise ""."""
         if entry is None:
             return "Unknown Redis command called from script"
         if not entry.accepts(len(request)):
             return "Wrong number of args calling Redis command from script"
-        if "noscript" in entry.flags and not self.runs_all:
+        if "noscript" in entry.flags and not self.allows_noscript:
             return _NOT_ALLOWED
-        rights = run.caller.account.rights
+        rights = run.caller.account.permissions
         denial = None if rights is None else rights.denial(entry, request)
         if denial is not None:
             self._server.users.denials.add(run.caller, denial.reason, denial.name, context="lua")
-            return denial.line_in_script()
+            return denial.script_error()
         # Other blocking commands return their timeout reply immediately.
         if entry.blocks is not None and entry.blocks.shared and entry.blocks.seconds(request) is not None:
             return f"{entry.name} command is not allowed with BLOCK option from scripts"
         writes = "write" in entry.flags
-        if run.reads_only and (writes or entry.name in HEARD_ELSEWHERE):
+        if run.reads_only and (writes or entry.name in MAY_REPLICATE):
             return "Write commands are not allowed from read-only scripts."
         if run.is_full and entry.denies_oom and not run.wrote:
             return "-" + OUT_OF_MEMORY
@@ -367,7 +367,7 @@ class Scripting:
         run.read = run.read or "readonly" in entry.flags
         return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
 
-    def _check_keys(self, run: Run, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
+    def _check_keys(self, run: ScriptRun, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
         """Return the error text if the script may not access a command's keys, otherwise ""."""
         for i in key_places(entry, request):
             if request[i] in run.keys:
@@ -397,15 +397,15 @@ class Scripting:
         entry = self._server.table.resolve(request)
         if entry is None:
             return None, b"Invalid command passed to redis.acl_check_cmd()"
-        rights = None if self.running is None else self.running.caller.account.rights
+        rights = None if self.running is None else self.running.caller.account.permissions
         return rights is None or rights.denial(entry, request) is None
 
     def interrupt(self) -> bytes | None:
         """Return the error that must abort the running code, or None."""
         run = self.running
         if run is not None:
-            self._server.aside.look()
-            return run.fault
+            self._server.scheduler.maybe_yield()
+            return run.abort_error
         return _SLOW_LOAD if self.seconds() > self._loading_until else None
 
     def setresp(self, protocol: int) -> None:

@@ -27,7 +27,7 @@ _PREFIXES: Final = (b"", b"p", b"s")
 Name = tuple[int, bytes]
 
 
-def told(resp: int, kind: int, what: bytes, name: bytes, count: int) -> bytes:
+def subscription_reply(resp: int, kind: int, what: bytes, name: bytes, count: int) -> bytes:
     """Encode a (un)subscribe confirmation: its type, the already encoded name, and the subscription count."""
     return b"%b3\r\n%b%b:%d\r\n" % (b"*" if resp == 2 else b">", bulk(_PREFIXES[kind] + what), name, count)
 
@@ -46,17 +46,17 @@ class Channels:
         # Publishes a message on the other nodes and returns their subscriber count.
         self.elsewhere: Callable[[int, bytes, bytes], int] = lambda kind, channel, message: 0
         # Returns True if a channel has remote subscribers. `forget` is called when the result changes.
-        self.is_heard_elsewhere: Callable[[int, bytes], bool] = lambda kind, channel: False
-        self.counts_elsewhere: Callable[[Name], int] = lambda name: 0  # returns a name's remote subscriber count
-        self.names_elsewhere: Callable[[], Iterable[Name]] = tuple
+        self.has_remote_subscribers: Callable[[int, bytes], bool] = lambda kind, channel: False
+        self.remote_count: Callable[[Name], int] = lambda name: 0  # returns a name's remote subscriber count
+        self.remote_names: Callable[[], Iterable[Name]] = tuple
         # Notifies the node on a link that a key it is blocked on is ready. Arguments: the link, the store name, the key, the
         # awaited type and the actual type.
-        self.tell_node: Callable[[Any, str, bytes, str, str], None] = lambda link, store, key, kind, found: None
+        self.notify_node: Callable[[Any, str, bytes, str, str], None] = lambda link, store, key, kind, found: None
         # Called with the same arguments, except the link, when this node receives such a notification.
         self.came: Callable[[str, bytes, str, str], None] = lambda store, key, kind, found: None
 
     def __bool__(self) -> bool:
-        return bool(self._subscribers) or bool(list(self.names_elsewhere()))
+        return bool(self._subscribers) or bool(list(self.remote_names()))
 
     def listen(self, session: Session, name: Name) -> None:
         """Subscribe a session."""
@@ -97,15 +97,15 @@ class Channels:
 
     def publish(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to subscribers on all nodes and return their number."""
-        return self.tell_here(kind, channel, message) + self.elsewhere(kind, channel, message)
+        return self.publish_local(kind, channel, message) + self.elsewhere(kind, channel, message)
 
-    def tell_here(self, kind: int, channel: bytes, message: bytes) -> int:
+    def publish_local(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to local subscribers and return their number."""
         if self.fan_out is not None:
             receivers: int = self.fan_out.tell(kind, channel, message)
             return receivers
         receivers = 0
-        for _, subscribers, head in self.heard_by(kind, channel):
+        for _, subscribers, head in self.subscribers_of(kind, channel):
             # Encode once: the RESP3 form differs only in the first byte.
             encoded = head + bulk(message)
             as_push = b">" + encoded[1:]
@@ -114,7 +114,7 @@ class Channels:
                 session.push(encoded if session.resp == 2 else as_push)
         return receivers
 
-    def heard_by(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
+    def subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         """Return the local subscriptions that match a channel: name, sessions, and the RESP2 message header."""
         content = bulk(channel)
         found = []
@@ -146,7 +146,7 @@ class Channels:
 
     def count(self, name: Name, *, here: bool = False) -> int:
         """Return the subscriber count of a name, cluster-wide or only on this node."""
-        return len(self._subscribers.get(name, ())) + (0 if here else self.counts_elsewhere(name))
+        return len(self._subscribers.get(name, ())) + (0 if here else self.remote_count(name))
 
     def count_of(self, kind: int) -> int:
         """Return the number of names of a kind that have local subscribers."""
@@ -154,4 +154,4 @@ class Channels:
 
     def names(self, kind: int, *, here: bool = False) -> list[bytes]:
         """Return the subscribed names of a kind, cluster-wide or only on this node."""
-        return list({name: None for of, name in (*self._subscribers, *(() if here else self.names_elsewhere())) if of == kind})
+        return list({name: None for of, name in (*self._subscribers, *(() if here else self.remote_names())) if of == kind})

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from hypercache.errors import CommandError
 from hypercache.resp.glob import Glob
-from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, told
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -21,7 +21,7 @@ ALLOWED: Final = frozenset(
 """Commands allowed for a subscribed RESP2 client, which cannot distinguish replies from messages."""
 
 
-def _answer(session: Session, *parts: bytes) -> bytes:
+def _confirm(session: Session, *parts: bytes) -> bytes:
     """Send (un)subscribe confirmations. They are push messages, so CLIENT REPLY does not suppress them."""
     if session.reply_mode == REPLY_ON:
         return b"".join(parts)
@@ -39,8 +39,8 @@ def _subscribe_command(name: str, kind: int, since: str, summary: str) -> Comman
         replies = []
         for channel in args[1:]:
             session.server.channels.listen(session, (kind, channel))
-            replies.append(told(session.resp, kind, b"subscribe", bulk(channel), _count(session, kind)))
-        return _answer(session, *replies)
+            replies.append(subscription_reply(session.resp, kind, b"subscribe", bulk(channel), _count(session, kind)))
+        return _confirm(session, *replies)
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     channels: Literal["patterns", "subscribe"] = "patterns" if kind == PATTERN else "subscribe"
@@ -53,8 +53,11 @@ def _unsubscribe_command(name: str, kind: int, since: str, summary: str) -> Comm
         replies = []
         for channel in named:
             session.server.channels.leave(session, (kind, channel))
-            replies.append(told(session.resp, kind, b"unsubscribe", bulk(channel), _count(session, kind)))
-        return _answer(session, *(replies or [told(session.resp, kind, b"unsubscribe", nil(session.resp), _count(session, kind))]))
+            replies.append(subscription_reply(session.resp, kind, b"unsubscribe", bulk(channel), _count(session, kind)))
+        return _confirm(
+            session,
+            *(replies or [subscription_reply(session.resp, kind, b"unsubscribe", nil(session.resp), _count(session, kind))]),
+        )
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave")(unsubscribe)

@@ -40,6 +40,7 @@ class Tracking:
         "broken",
         "caching",
         "changed",
+        "flush_all",
         "mode",
         "noloop",
         "number",
@@ -48,7 +49,6 @@ class Tracking:
         "session",
         "target",
         "waits",
-        "whole",
     )
 
     def __init__(self, trackers: Trackers, session: Session, number: int) -> None:
@@ -63,8 +63,8 @@ class Tracking:
         # `broken`: the target had disconnected when a message was due.
         # `caching`: CLIENT CACHING was sent for the next command.
         # `waits`: commands are in flight on other nodes. Their results may be older than an invalidation sent now.
-        # `whole`: a flush-all invalidation is pending.
-        self.broken = self.caching = self.waits = self.whole = False
+        # `flush_all`: a flush-all invalidation is pending.
+        self.broken = self.caching = self.waits = self.flush_all = False
         self.changed: dict[bytes, None] = {}  # pending invalidations, in order of change
 
     @property
@@ -88,8 +88,8 @@ class Tracking:
         """Handle the arrival of the pending replies."""
         self.waits = False
         self.ran()
-        if self.changed or self.whole:
-            self._trackers.tell_soon(self)
+        if self.changed or self.flush_all:
+            self._trackers.schedule_delivery(self)
 
     def ran(self) -> None:
         """Reset CLIENT CACHING after a command. Inside MULTI it lasts for the whole transaction."""
@@ -157,7 +157,7 @@ class Tracking:
         trackers.writer = None
 
 
-class Reads:
+class TrackingTable:
     """Tracking table: maps store and key to one or more tracking IDs. `count` counts keys, and `items` counts readers."""
 
     def __init__(self) -> None:
@@ -222,8 +222,8 @@ class Trackers:
 
     def __init__(self) -> None:
         self.clock: Any = None  # the reactor; if None, the caller must send the invalidations
-        self.here = Reads()  # reads from local stores
-        self.elsewhere = Reads()  # reads from other nodes
+        self.here = TrackingTable()  # reads from local stores
+        self.elsewhere = TrackingTable()  # reads from other nodes
         self.prefixes: dict[bytes, dict[Tracking, None]] = {}  # broadcast subscribers by prefix
         # The client and keys of the write being processed, for NOLOOP; None if the writer is unknown.
         self.writer: tuple[Tracking, frozenset[bytes]] | None = None
@@ -329,7 +329,7 @@ class Trackers:
             for key in keys:
                 if key.startswith(prefix):
                     pending[key] = writer if key in written else None
-        self.tell_soon()
+        self.schedule_delivery()
 
     def forget(self, *, everybody: bool = False) -> None:
         """Queue a flush-all invalidation. With ``everybody``, broadcast clients get it too."""
@@ -339,10 +339,10 @@ class Trackers:
         self.elsewhere.clear()
         for tracking in self._clients.values():
             if everybody or tracking.mode != "bcast":
-                tracking.whole = True
+                tracking.flush_all = True
                 tracking.changed.clear()
                 self._due[tracking] = None
-        self.tell_soon()
+        self.schedule_delivery()
 
     def note(self, key: bytes, readers: Iterable[int], own: int | None = None) -> None:
         """Queue an invalidation of a key for its readers, except the writer ``own``."""
@@ -351,16 +351,16 @@ class Trackers:
             if tracking is not None and number != own:
                 tracking.changed[key] = None
                 self._due[tracking] = None
-        self.tell_soon()
+        self.schedule_delivery()
 
     # Delivery
 
-    def tell_soon(self, tracking: Tracking | None = None) -> None:
+    def schedule_delivery(self, tracking: Tracking | None = None) -> None:
         """Schedule delivery for the end of this reactor iteration, after the replies to earlier reads."""
         if tracking is not None:
             self._due[tracking] = None
         if self._flush_call is None and self.clock is not None and (self._due or self._broadcast):
-            self._flush_call = self.clock.callLater(0, self.tell)
+            self._flush_call = self.clock.callLater(0, self.deliver)
 
     def settle(self) -> None:
         """Deliver pending invalidations now, before a tracking client gets replies that may reflect later changes."""
@@ -368,9 +368,9 @@ class Trackers:
         self.catch_up(halves=False)
         if self._flush_call is not None:
             self._flush_call.cancel()
-            self.tell()
+            self.deliver()
 
-    def tell(self) -> None:
+    def deliver(self) -> None:
         """Deliver the queued invalidations."""
         self._flush_call = None
         # One write per client, because each write costs a socket operation.
@@ -380,8 +380,8 @@ class Trackers:
             if tracking.is_held:
                 # Delivered together with the replies.
                 continue
-            if tracking.whole:
-                tracking.whole = False
+            if tracking.flush_all:
+                tracking.flush_all = False
                 self._add(messages, tracking, None)
             changed, tracking.changed = tracking.changed, {}
             for key in changed:

@@ -59,27 +59,27 @@ def _latency(
 @_latency("latest", 2, "Returns the latest latency samples for all events.")
 def latency_latest(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest and the maximum sample of each event."""
-    rows = session.server.observed.latencies.latest()
+    rows = session.server.monitor.latencies.latest()
     return array([array([text(event), *map(integer, numbers)]) for event, *numbers in rows])
 
 
 @_latency("history", 3, "Returns timestamp-latency samples for an event.")
 def latency_history(session: Session, args: list[bytes]) -> bytes:
-    samples = session.server.observed.latencies.events.get(args[2].decode(errors="replace"), ())
+    samples = session.server.monitor.latencies.events.get(args[2].decode(errors="replace"), ())
     return array([array([integer(when), integer(took)]) for when, took in samples])
 
 
 @_latency("reset", -2, "Resets the latency data for one or more events.")
 def latency_reset(session: Session, args: list[bytes]) -> bytes:
     """Reset the named events, or all, and reply with their number."""
-    latencies = session.server.observed.latencies
+    latencies = session.server.monitor.latencies
     return integer(latencies.forget([name.decode(errors="replace") for name in args[2:]] or list(latencies.events)))
 
 
 @_latency("doctor", 2, "Returns a human-readable latency analysis report.")
 def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     """Reply with a summary of the events and pointers to further data."""
-    latencies = session.server.observed.latencies
+    latencies = session.server.monitor.latencies
     if not latencies.threshold_ms:
         report = 'Latency monitoring is off. Enable it with "CONFIG SET latency-monitor-threshold <milliseconds>".\n'
     else:

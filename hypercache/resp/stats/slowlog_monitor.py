@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.execution.run_as import own_request
+from hypercache.resp.execution.run_as import unwrap_request
 from hypercache.resp.replies import OK, array, bulk, bulks, integer
 from hypercache.resp.stats.latency import Latencies
 from hypercache.resp.table import command, container
@@ -36,10 +36,10 @@ _ESCAPED: Final = {
 }
 
 
-def without_secrets(request: list[bytes]) -> list[bytes]:
+def redact_secrets(request: list[bytes]) -> list[bytes]:
     """Return the request with passwords redacted."""
     # A forwarded request carries its user's password hashes.
-    request = own_request(request)
+    request = unwrap_request(request)
     name = request[0].lower()
     if name == b"auth":
         return [request[0], *[_REDACTED] * (len(request) - 1)]
@@ -58,7 +58,7 @@ def without_secrets(request: list[bytes]) -> list[bytes]:
     return request
 
 
-class Observed:
+class CommandMonitor:
     """A node's slow log, latency monitor and MONITOR clients."""
 
     def __init__(self, server: ServerContext) -> None:
@@ -71,7 +71,7 @@ class Observed:
         self.entries: deque[bytes] = deque(maxlen=128)  # encoded SLOWLOG GET entries, newest first
         self.monitors: dict[Session, None] = {}  # sessions in MONITOR mode
         self.latencies = Latencies()
-        self.tells_latencies = True  # whether INFO reports command latencies
+        self.reports_latencies = True  # whether INFO reports command latencies
         self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # the percentiles that INFO reports
 
     @property
@@ -112,7 +112,7 @@ class Observed:
         self.entries = deque(list(self.entries)[:count], maxlen=count)
 
     @property
-    def sees_all(self) -> bool:
+    def observes_all(self) -> bool:
         """Whether every command must be observed, however fast it is."""
         return bool(self.monitors) or 0 <= self._slower_than < _CORE_MAX_MICROSECONDS
 
@@ -129,7 +129,7 @@ class Observed:
             each
             if len(each) <= _ARGUMENT_MAX_BYTES
             else b"%b... (%d more bytes)" % (each[:_ARGUMENT_MAX_BYTES], len(each) - _ARGUMENT_MAX_BYTES)
-            for each in without_secrets(request)[:_ARGUMENTS_MAX_COUNT]
+            for each in redact_secrets(request)[:_ARGUMENTS_MAX_COUNT]
         ]
         if len(request) > _ARGUMENTS_MAX_COUNT:
             arguments[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
@@ -144,7 +144,7 @@ class Observed:
         if hidden or entry is None or not entry.accepts(len(request)):
             return
         header = f"{session.last_ms / 1000:.6f} [{max(0, session.keyspace.index_of(session.store))} {session.address}]"
-        line = b"+%b %b\r\n" % (header.encode(), b" ".join(map(_quoted, without_secrets(request))))
+        line = b"+%b %b\r\n" % (header.encode(), b" ".join(map(_quoted, redact_secrets(request))))
         for each in list(self.monitors):
             # A monitor does not see its own RESET.
             if each is not session or entry.name != "reset":
@@ -175,7 +175,7 @@ _command = partial(command, group="server", since="2.2.12")
 
 @_command("monitor", 1, "admin noscript loading stale", "Listens for all requests received by the server.", since="1.0.0")
 def monitor(session: Session, args: list[bytes]) -> bytes:
-    session.server.observed.watch(session)
+    session.server.monitor.watch(session)
     return OK
 
 
@@ -185,18 +185,18 @@ def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     count = parse_int(args[2]) if len(args) > 2 else 10
     if count < -1:
         raise CommandError("ERR count should be greater than or equal to -1")
-    entries = list(session.server.observed.entries)
+    entries = list(session.server.monitor.entries)
     return array(entries if count == -1 else entries[:count])
 
 
 @_command("slowlog|len", 2, _FLAGS, "Returns the number of entries in the slow log.")
 def slowlog_len(session: Session, args: list[bytes]) -> bytes:
-    return integer(len(session.server.observed.entries))
+    return integer(len(session.server.monitor.entries))
 
 
 @_command("slowlog|reset", 2, _FLAGS, "Clears all entries from the slow log.")
 def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
-    session.server.observed.entries.clear()
+    session.server.monitor.entries.clear()
     return OK
 
 

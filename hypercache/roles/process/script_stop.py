@@ -17,24 +17,24 @@ _log = Logger()
 
 
 async def finish_script(server: ServerContext, changes: Changes, clock: Any, timeout: float) -> None:
-    """Wait up to ``timeout`` seconds for the running script or transaction, then abandon it (`Aside.abandoned`).
+    """Wait up to ``timeout`` seconds for the running script or transaction, then abandon it (`ScriptScheduler.abandoned`).
 
     Its writes cannot be undone in memory. So after that no change is logged or replicated, and no snapshot may be taken.
     """
-    aside = server.aside
-    if not aside.away or aside.abandoned:
+    scheduler = server.scheduler
+    if not scheduler.suspended or scheduler.abandoned:
         return
     if not server.scripting.stop() and timeout:
         _log.info("waiting up to {timeout:.0f} s for the running script to finish", timeout=timeout)
     ended: Deferred[None] = Deferred()
-    aside.after(lambda: ended.callback(None))
+    scheduler.after(lambda: ended.callback(None))
     # A script that was told to end needs one more time slice.
     await ended.addTimeout(max(timeout, ASIDE_SLICE_SECONDS), clock, lambda *_: _abandon(server, changes))
 
 
 def _abandon(server: ServerContext, changes: Changes) -> None:
     _log.warn("the running script has not finished: none of its writes are kept, and no snapshot is taken at this stop")
-    server.aside.abandon()
+    server.scheduler.abandon()
     changes.close()
     for client in server.clients:
         client.kill()

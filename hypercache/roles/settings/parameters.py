@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hypercache.net.resp_server.protocol import ClientLimits
     from hypercache.resp import ServerContext
     from hypercache.resp.lua.runner import Scripting
-    from hypercache.resp.stats.slowlog_monitor import Observed
+    from hypercache.resp.stats.slowlog_monitor import CommandMonitor
     from hypercache.store import EvictionPolicy, Keyspace
     from hypercache.values.encoding_limits import Packing
 
@@ -43,10 +43,10 @@ def node_parameters(
             *_of_clients(server, limits, settings.cluster.handshakes_max),
             *_of_scripts(server.scripting),
             *_of_users(server),
-            _number("slowlog-log-slower-than", server.observed, "slower_than", -1),
-            _number("slowlog-max-len", server.observed, "capacity"),
-            _number("latency-monitor-threshold", server.observed, "latency_threshold"),
-            *_of_latencies(server.observed),
+            _number("slowlog-log-slower-than", server.monitor, "slower_than", -1),
+            _number("slowlog-max-len", server.monitor, "capacity"),
+            _number("latency-monitor-threshold", server.monitor, "latency_threshold"),
+            *_of_latencies(server.monitor),
             _number("tracking-table-max-keys", server.trackers, "max_keys", highest=_LONG_MAX),
             Parameter("notify-keyspace-events", lambda: server.events.classes, partial(setattr, server.events, "classes")),
             *_packing(server.packing),
@@ -132,11 +132,11 @@ def _of_scripts(scripting: Scripting) -> list[Parameter]:
     return [Parameter(name, lambda: str(int(scripting.busy_after * 1000)), set_busy_after) for name in names]
 
 
-def _of_latencies(observed: Observed) -> list[Parameter]:
+def _of_latencies(observed: CommandMonitor) -> list[Parameter]:
     def choose(value: str) -> None:
         if value.lower() not in ("yes", "no"):
             raise ValueError("argument must be 'yes' or 'no'")
-        observed.tells_latencies = value.lower() == "yes"
+        observed.reports_latencies = value.lower() == "yes"
 
     def set_percentiles(value: str) -> None:
         try:
@@ -151,7 +151,7 @@ def _of_latencies(observed: Observed) -> list[Parameter]:
         return " ".join([f"{each:.10g}" for each in observed.percentiles])
 
     return [
-        Parameter("latency-tracking", lambda: "yes" if observed.tells_latencies else "no", choose),
+        Parameter("latency-tracking", lambda: "yes" if observed.reports_latencies else "no", choose),
         Parameter("latency-tracking-info-percentiles", percentiles, set_percentiles),
     ]
 

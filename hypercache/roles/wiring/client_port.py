@@ -19,8 +19,8 @@ from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
-from hypercache.resp.execution.blocking import Waiting
-from hypercache.resp.execution.incremental import Steps
+from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.roles.process.tuning import report_failure, too_slow
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.wiring.stats import ProcessFigures, cpu_figures, door_figures
@@ -75,11 +75,11 @@ def make_server(
             **sections,
         },
     )
-    server.observed.timer = time.perf_counter_ns
+    server.monitor.timer = time.perf_counter_ns
     server.table = clients.table
-    server.waiting = Waiting(server, reactor)
+    server.waiting = WaitQueues(server, reactor)
     server.targets = TargetConnections(reactor)
-    server.steps = Steps(reactor, time.perf_counter)
+    server.steps = StepScheduler(reactor, time.perf_counter)
     server.output_max = lambda: clients.limits.output_max
     server.value_max_bytes = settings.resp.value_max
     server.stores_by_number = stores_by_number(settings.resp)

@@ -49,7 +49,7 @@ def _journals(reactor: Any) -> tuple[JournalThread | KernelJournal, JournalThrea
 
 
 class LocalPersistence:
-    """Reads a node's stores back, then keeps what changes (`hypercache.resp.commands.server.save.Saving`).
+    """Reads a node's stores back, then keeps what changes (`hypercache.resp.commands.server.save.Persistence`).
 
     ``failed`` is called when the disk has failed and the process must end at once. ``wall`` returns Unix seconds, ``timer``
     monotonic ones. ``make_disk`` opens a directory: the data directory, and that of the stores. ``make_journals`` returns the
@@ -299,7 +299,7 @@ class LocalPersistence:
             journal.stop()
         stopped.callback(None)
 
-    # `hypercache.resp.commands.server.save.Saving`
+    # `hypercache.resp.commands.server.save.Persistence`
 
     @property
     def saving(self) -> bool:

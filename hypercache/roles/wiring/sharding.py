@@ -21,7 +21,7 @@ from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
 from hypercache.replication.tracking import Tracked
 from hypercache.replication.wait import Written
-from hypercache.resp.commands.cluster.wait import Copies
+from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.ring import NOBODY, View
 from hypercache.roles.wiring.notifications import tell_clients
 from hypercache.routing.command_handler import CommandHandler
@@ -141,7 +141,7 @@ class Sharing:
         server.topology = topology
         replication = self.replication
         written = Written(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
-        server.copies = Copies(server, written, self._reactor)
+        server.copies = WaitService(server, written, self._reactor)
         server.sections["quorum"] = self.quorum.figures
         server.near = near = NearPusher(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
         server.sections["near"] = near.figures

@@ -13,7 +13,7 @@ from hypercache.net.reactor.periodic import Duty
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from hypercache.roles.wiring.cluster_port import Peering
 from hypercache.roles.wiring.sharding import Sharing
@@ -110,7 +110,7 @@ class SimulatedNode:
             sections={},
         )
         server.table = _TABLE
-        server.waiting = Waiting(server, clock)
+        server.waiting = WaitQueues(server, clock)
         server.members = NamedMembers(control, clock)
         self.sharing.serve(server, self.peering, control)
         self._tending = Duty(self._tend, clock)

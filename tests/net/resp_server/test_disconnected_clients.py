@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from hypercache.limits import READ_CHUNK_BYTES
 from hypercache.net.tls.port import PortTLS
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from tests.certificates import TestAuthority
 from tests.net.client_port import client_factory
 from tests.net.resp_server.test_protocol import connected
@@ -34,7 +34,7 @@ POPPED = b"*2\r\n$1\r\nq\r\n$3\r\njob\r\n"
 
 def blocking_factory(clock: Any = reactor, **limits: Any) -> ClientFactory:
     factory = client_factory(clock, **limits)
-    factory.server.waiting = Waiting(factory.server, Clock())
+    factory.server.waiting = WaitQueues(factory.server, Clock())
     return factory
 
 

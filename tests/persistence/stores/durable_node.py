@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hypercache.resp import RequestParser, Session, engine_for
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode
 from tests.resp.exchange import EngineClient, request
@@ -15,7 +15,7 @@ class DurableNode(StoreNode):
         first = EngineClient()
         self.server, self.errors = first.server, first.failures
         self.server.keyspace = self.keyspace
-        self.server.waiting = Waiting(self.server, self.clock)
+        self.server.waiting = WaitQueues(self.server, self.clock)
 
 
 class DurableClient:

@@ -97,7 +97,7 @@ def test_a_script_for_another_nodes_client_has_its_users_rights() -> None:
 
 def test_refusals_are_counted_and_secrets_shown_to_nobody() -> None:
     client = EngineClient()
-    client.server.observed.slower_than = 0
+    client.server.monitor.slower_than = 0
     client.run("acl", "setuser", "u", "on", ">hidden", "+info", "+slowlog")
     client.run("hypercache.as", "u", "on #" + "ab" * 32, 0, "eval", "return 1", 0)
     for args in (("auth", "u", "wrong"), ("auth", "u", "hidden"), ("get", "k"), ("get", "k")):
@@ -167,7 +167,7 @@ def test_a_user_is_the_same_behind_its_rules() -> None:
     catalogue = EngineClient().server.users.catalogue
     text = b"on >x skip-sanitize-payload ~a %R~b* &c -@all +@read -get +select|0 (~* &* +@all -keys) (%W~d)"
     user = changed(User(), text.split(b" "), catalogue)
-    assert changed(User(), user.shown().split(b" "), None) == user
+    assert changed(User(), user.format().split(b" "), None) == user
 
 
 # Until a node knows the users
@@ -234,7 +234,7 @@ def test_whichever_engine_runs_a_command_rights_are_the_same(rules: str) -> None
     client, rng = EngineClient(), random.Random(rules)
     client.run("acl", "setuser", "u", "on", "nopass", *rules.split())
     client.run("auth", "u", "x")
-    rights, table = client.session.account.rights, client.server.table
+    rights, table = client.session.account.permissions, client.server.table
     assert rights is not None
     for _ in range(1500):
         words = rng.choice(REQUESTS.split(" | ")).split()

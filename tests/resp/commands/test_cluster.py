@@ -10,13 +10,13 @@ import hiredis
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.resp.commands.cluster.wait import Copies
-from hypercache.resp.topology import TopologyLink, TopologyNode, node_of, shown_id, slot_ranges
+from hypercache.resp.commands.cluster.wait import WaitService
+from hypercache.resp.topology import TopologyLink, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import EngineClient
 from tests.resp.topologies import FixedTopology
 
-ONE, TWO, THREE = (shown_id(node_id).decode() for node_id in (1, (1 << 64) - 1, 3))
+ONE, TWO, THREE = (format_node_id(node_id).decode() for node_id in (1, (1 << 64) - 1, 3))
 
 
 def decode(answer: bytes) -> object:
@@ -75,7 +75,7 @@ def test_the_port_for_all_clients_is_none_of_the_masters(client: EngineClient) -
         TopologyNode(3, "10.0.0.3", 9379, 7379),
     ]
     client.server.topology = FixedTopology(1, nodes, [1] * SLOTS)
-    plain = shown_id(1, plain=True).decode()
+    plain = format_node_id(1, plain=True).decode()
     other = f"{THREE} 10.0.0.3:9379@7379 master - 0 0 1 connected\n"
     assert decode(client.run("cluster", "nodes")) == (
         f"{ONE} 10.0.0.1:9379@7379 master - 0 0 1 connected 0-16383\n"
@@ -150,7 +150,7 @@ def test_links_shows_each_with_its_direction(client: EngineClient) -> None:
 
 
 def test_ids_are_forty_hexadecimal_digits_of_which_the_first_eight_tell_nodes_apart(client: EngineClient) -> None:
-    shown = [shown_id(node_id, plain=plain) for node_id in (1, 2, 0xABC, (1 << 64) - 1) for plain in (False, True)]
+    shown = [format_node_id(node_id, plain=plain) for node_id in (1, 2, 0xABC, (1 << 64) - 1) for plain in (False, True)]
     assert {len(each) for each in shown} == {40}
     assert len({each[:8] for each in shown}) == len(shown)
     assert shown[4][16:] == b"0" * 21 + b"abc"
@@ -204,7 +204,7 @@ def test_what_is_done_otherwise_here_says_how(client: EngineClient, args: tuple[
 def test_a_node_by_itself_is_the_primary_of_all_slots() -> None:
     client = EngineClient()
     client.server.run_id = "00000000000000ff" + "1" * 24
-    own_id = shown_id(0xFF).decode()
+    own_id = format_node_id(0xFF).decode()
     assert decode(client.run("cluster", "slots")) == [[0, SLOTS - 1, ["", 0, own_id, []]]]
     assert decode(client.run("cluster", "myid")) == own_id
     assert decode(client.run("cluster", "nodes")) == f"{own_id} :0@0 myself,master - 0 0 1 connected 0-16383\n"
@@ -294,5 +294,5 @@ def test_in_a_transaction_nobody_waits(client: EngineClient) -> None:
 
 def test_where_each_answered_write_has_a_majority_wait_answers_at_once(client: EngineClient) -> None:
     written: Any = SimpleNamespace(always=lambda store: 2)
-    client.server.copies = Copies(client.server, written, Clock())
+    client.server.copies = WaitService(client.server, written, Clock())
     assert client.run("wait", 5, 0) == b":2\r\n"

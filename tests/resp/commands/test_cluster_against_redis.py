@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from redis.cluster import ClusterNode, RedisCluster
 
-from hypercache.resp.topology import TopologyNode, shown_id
+from hypercache.resp.topology import TopologyNode, format_node_id
 from hypercache.ring import RingMember, SlotTable
 from hypercache.slots import SLOTS, slot_of
 from tests.conftest import free_port, program, wait_until
@@ -60,7 +60,7 @@ class RealCluster:
     def ours(self, answer: bytes) -> bytes:
         """Return an answer with our ids in it."""
         for theirs, node_id in zip(self.ids, OURS, strict=True):
-            answer = answer.replace(theirs, shown_id(node_id))
+            answer = answer.replace(theirs, format_node_id(node_id))
         return answer
 
     def stop(self) -> None:
@@ -178,7 +178,7 @@ def test_other_requests_are_answered_as_redis_answers_them(real: RealCluster, re
         assert ours.run(*request.split()) == real.ours(theirs.run(*request.split())), request
     for node_id, theirs_id in zip(OURS, real.ids, strict=True):
         for name in ("replicas", "count-failure-reports"):
-            assert ours.run("cluster", name, shown_id(node_id)) == theirs.run("cluster", name, theirs_id)
+            assert ours.run("cluster", name, format_node_id(node_id)) == theirs.run("cluster", name, theirs_id)
 
 
 class Served(socketserver.ThreadingTCPServer):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import NIL2, OK, bulk, null_array
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, client_of
@@ -47,7 +47,7 @@ def test_who_waits_for_a_key_gets_what_comes_with_the_other_store() -> None:
     door = Door(2)
     waiter, other = door.clients
     clock = Clock()
-    door.first.server.waiting = Waiting(door.first.server, clock)
+    door.first.server.waiting = WaitQueues(door.first.server, clock)
     assert waiter.run("BLPOP", "l", 0) == b""
     other.run("SELECT", 1)
     other.run("RPUSH", "l", "a")

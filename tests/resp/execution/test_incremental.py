@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.limits import WORK_AT_ONCE_BYTES
-from hypercache.resp.execution.incremental import Steps
+from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.reply_scanner import elements
 from tests.resp.exchange import EngineClient
 from tests.resp.execution.test_engine_parity import PythonClient
@@ -50,7 +50,7 @@ class Patient:
         self.client = kind()
         self.reactor = Reactor()
         self._seconds = 0.0
-        self.client.server.steps = Steps(self.reactor, self._timer)
+        self.client.server.steps = StepScheduler(self.reactor, self._timer)
         self.turns = 0
 
     def _timer(self) -> float:

@@ -14,7 +14,7 @@ class Timer:
 
     def __init__(self, client: EngineClient) -> None:
         self.now = 0
-        client.server.observed.timer = lambda: self.now
+        client.server.monitor.timer = lambda: self.now
 
 
 def durations(client: EngineClient, name: str) -> Durations:

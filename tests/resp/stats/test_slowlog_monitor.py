@@ -17,11 +17,11 @@ def client():
 
 def slow(client):
     client.run("slowlog", "reset")
-    client.server.observed.slower_than = 0
+    client.server.monitor.slower_than = 0
 
 
 def shown(client, count=1):
-    client.server.observed.slower_than = -1
+    client.server.monitor.slower_than = -1
     return client.run("slowlog", "get", count)
 
 
@@ -49,7 +49,7 @@ def test_what_is_long_is_cut_and_what_is_secret_is_left_out(client):
 
 def test_the_log_of_slow_commands_is_bounded(client):
     slow(client)
-    client.server.observed.capacity = 3
+    client.server.monitor.capacity = 3
     for _ in range(5):
         client.run("ping")
     assert client.run("slowlog", "len") == b":3\r\n"
@@ -73,7 +73,7 @@ def test_a_monitor_sees_the_commands_of_others_and_no_password(client):
 
 def test_latency_has_commands_from_a_bound_on_by_the_second() -> None:
     client = EngineClient()
-    observed = client.server.observed
+    observed = client.server.monitor
     observed.slower_than = 40_000
     observed.latency_threshold = 10
     assert observed.slow_ns == 10_000_000

@@ -13,7 +13,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.replies import OK, ZERO, array, bulk, bulks, described, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, command, container
-from hypercache.resp.topology import Alone, Topology, TopologyNode, node_of, shown_id, slot_ranges
+from hypercache.resp.topology import StandaloneTopology, Topology, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ _ADMIN: Final = "admin stale"
 
 
 def _topology(session: Session) -> Topology:
-    return session.server.topology or Alone(session.server)
+    return session.server.topology or StandaloneTopology(session.server)
 
 
 def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[int, Topology], bytes]) -> bytes:
@@ -49,7 +49,7 @@ def _reachable(topology: Topology) -> dict[int, TopologyNode]:
 
 def _slots(resp: int, topology: Topology) -> bytes:
     encoded = {
-        node_id: array([text(node.host), integer(node.port), bulk(shown_id(node_id)), mapping(resp, [])])
+        node_id: array([text(node.host), integer(node.port), bulk(format_node_id(node_id)), mapping(resp, [])])
         for node_id, node in _reachable(topology).items()
     }
     return array(
@@ -82,7 +82,7 @@ def _shards(resp: int, topology: Topology) -> bytes:
     for node_id, node in _reachable(topology).items():
         bounds = [integer(slot) for bound in ranges.get(node_id, ()) for slot in bound]
         details: dict[str, int | str | bytes] = {
-            "id": bulk(shown_id(node_id)),
+            "id": bulk(format_node_id(node_id)),
             "port": node.port,
             "ip": node.host,
             "endpoint": node.host,
@@ -123,7 +123,7 @@ def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str
         flags.append("noaddr")
     address = f"{node.host}:{node.port}@{node.cluster_port}"
     state = "connected" if node.is_linked else "disconnected"
-    return " ".join([shown_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state]) + ranges
+    return " ".join([format_node_id(node.node_id).decode(), address, ",".join(flags), "-", "0", "0", str(version), state]) + ranges
 
 
 def _standalone_line(node: TopologyNode, version: int) -> str:
@@ -132,7 +132,7 @@ def _standalone_line(node: TopologyNode, version: int) -> str:
     The port serves the whole cluster. It is listed as a replica so that tools which sum over masters skip it (`redis-cli
     --cluster`).
     """
-    own, master = shown_id(node.node_id, plain=True).decode(), shown_id(node.node_id).decode()
+    own, master = format_node_id(node.node_id, plain=True).decode(), format_node_id(node.node_id).decode()
     return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
 
 
@@ -178,13 +178,13 @@ def info(session: Session, args: list[bytes]) -> bytes:
 @_command("cluster|myid", 2, _FLAGS, "Returns the id of this node.")
 def myid(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's ID as 40 hexadecimal digits."""
-    return bulk(shown_id(_topology(session).own_id))
+    return bulk(format_node_id(_topology(session).own_id))
 
 
 @_command("cluster|myshardid", 2, _FLAGS, "Returns the id of this node's shard.", since="7.2.0")
 def myshardid(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's ID, because each shard is a single node."""
-    return bulk(shown_id(_topology(session).own_id))
+    return bulk(format_node_id(_topology(session).own_id))
 
 
 @_command("cluster|links", 2, _FLAGS, "Returns the links between nodes.", since="7.0.0")
@@ -196,7 +196,7 @@ def links(session: Session, args: list[bytes]) -> bytes:
                 session.resp,
                 {
                     "direction": "to" if link.dialled else "from",
-                    "node": bulk(shown_id(link.node_id)),
+                    "node": bulk(format_node_id(link.node_id)),
                     "create-time": 0,
                     "events": "rw" if link.waiting_bytes else "r",
                     "send-buffer-allocated": link.waiting_bytes,

@@ -13,8 +13,8 @@ from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
 from hypercache.limits import FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.array_reply import Listing
-from hypercache.resp.execution.incremental import whole
+from hypercache.resp.array_reply import ArrayBuilder
+from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, bulk, bulk_or_nil, integer
 from hypercache.resp.table import Command, Walk, command, container
@@ -81,7 +81,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
     owned, store = _owned(session, args[2], first, end), session.store
     pattern = Glob(args[5])
-    found = Listing()
+    found = ArrayBuilder()
     for slot in range(first, end):
         if (owned is None or owned[slot]) and store.count_in_slot(slot):
             keys = store.keys_in_slot(slot, _ALL)
@@ -96,7 +96,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
 @_command(f"{SHARE}|keys", -6, "readonly", "Returns the keys of a range of slots.", steps=_walk_keys)
 def share_keys(session: Session, args: list[bytes]) -> bytes:
     """List the matching keys in this node's slots of a range: ``version first end pattern [type]``."""
-    return whole(_walk_keys(session, args))
+    return run_to_completion(_walk_keys(session, args))
 
 
 @_command(f"{SHARE}|random", 3, "readonly", "Returns a random key from the node's primary slots.")
@@ -110,7 +110,7 @@ def share_random(session: Session, args: list[bytes]) -> bytes:
 @_command(f"{SHARE}|clock", 3, "readonly", "Returns a stamp later than all that the node has issued.")
 def share_clock(session: Session, args: list[bytes]) -> bytes:
     """Reply with a new stamp as a decimal number. The argument is ``store`` or ``all``."""
-    return bulk(b"%d" % max(store.next_stamp() for store in meant(session, args[2])))
+    return bulk(b"%d" % max(store.next_stamp() for store in stores_to_flush(session, args[2])))
 
 
 @_command(f"{SHARE}|flush", 4, "write idempotent", "Removes all records up to a stamp.")
@@ -119,14 +119,14 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
     stamp = args[3]
     if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
         raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
-    for store in meant(session, args[2]):
+    for store in stores_to_flush(session, args[2]):
         store.apply_flush(int(stamp))
     if args[2] == b"all":
         session.keyspace.empty_aside(int(stamp))
     return OK
 
 
-def meant(session: Session, which: bytes) -> Iterable[StoreLike]:
+def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
     """Return the stores to flush: the selected one for ``store``, or all of level `async` for ``all``."""
     if which != b"all":
         return [session.store]

@@ -25,7 +25,7 @@ _RESPONSE_SECONDS: Final = 0.25
 _RETRY_SECONDS: Final = 0.05
 
 
-class Written(Protocol):
+class ReplicationProgress(Protocol):
     """Replication progress of a node's own writes (`hypercache.replication.wait`)."""
 
     @property
@@ -62,10 +62,10 @@ class _Waiter:
             done(self.reached)
 
 
-class Copies:
+class WaitService:
     """Serves WAIT. One query to all nodes covers all clients that arrived since the previous query."""
 
-    def __init__(self, server: ServerContext, written: Written, clock: Any) -> None:
+    def __init__(self, server: ServerContext, written: ReplicationProgress, clock: Any) -> None:
         self.written = written
         self._server = server
         self._clock = clock

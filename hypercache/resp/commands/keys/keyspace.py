@@ -13,9 +13,9 @@ from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
-from hypercache.resp.array_reply import Listing
+from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
-from hypercache.resp.execution.incremental import whole
+from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, Pieces, array, bulk, bulk_or_nil, integer
 from hypercache.resp.reply_scanner import elements
@@ -54,7 +54,7 @@ def randomkey(session: Session, args: list[bytes]) -> bytes:
 
 def _key_shares(session: Session, args: list[bytes]) -> Shares:
     """Query the keys in slot ranges that are small enough not to stall any node."""
-    found = Listing()
+    found = ArrayBuilder()
 
     def query(first: int, width: int) -> Shares:
         end = min(first + width, SLOTS)
@@ -75,7 +75,7 @@ def _key_shares(session: Session, args: list[bytes]) -> Shares:
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     """List the matching keys incrementally."""
     store, pattern = session.store, Glob(args[1])
-    found = Listing()
+    found = ArrayBuilder()
     cursor = 0
     while True:
         cursor, batch = store.scan(cursor, _STEP_KEYS_COUNT, pattern)
@@ -87,7 +87,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
 
 @_command("keys", 2, "readonly", "Returns all key names that match a pattern.", group=_GROUP, shares=_key_shares, steps=_walk_keys)
 def keys(session: Session, args: list[bytes]) -> bytes:
-    return whole(_walk_keys(session, args))
+    return run_to_completion(_walk_keys(session, args))
 
 
 def _parse_scan(args: list[bytes]) -> tuple[int, int, bytes, list[bytes]]:
@@ -144,7 +144,7 @@ def _walk_scan(session: Session, args: list[bytes]) -> Walk:
     """Scan COUNT keys incrementally."""
     cursor, count, pattern, kind = _parse_scan(args)
     matcher = Glob(pattern)
-    found = Listing()
+    found = ArrayBuilder()
     while True:
         cursor, batch = session.store.scan(cursor, min(count, _STEP_KEYS_COUNT))
         count -= len(batch)
@@ -168,7 +168,7 @@ def _walk_scan(session: Session, args: list[bytes]) -> Walk:
     steps=_walk_scan,
 )
 def scan(session: Session, args: list[bytes]) -> bytes:
-    return whole(_walk_scan(session, args))
+    return run_to_completion(_walk_scan(session, args))
 
 
 def _sum(replies: list[bytes]) -> int:
@@ -226,5 +226,5 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
     if one is not other:
         one.exchange(other)
         if session.server.waiting is not None:
-            session.server.waiting.look_at(one, other)
+            session.server.waiting.recheck(one, other)
     return OK

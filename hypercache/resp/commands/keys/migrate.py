@@ -41,7 +41,7 @@ class Target(msgspec.Struct, frozen=True):
     timeout_seconds: float  # idle timeout
 
 
-class Targets(Protocol):
+class MigrationPool(Protocol):
     """Pool of connections to other servers, implemented by `hypercache.net.resp_server.migrate_pool.TargetConnections`."""
 
     def __len__(self) -> int: ...
@@ -71,7 +71,7 @@ class _SentKey(msgspec.Struct):
 class _Migration:
     """Sends keys in rounds. The first round sends all of them, and each later one those that changed meanwhile."""
 
-    def __init__(self, session: Session, request: _MigrateRequest, targets: Targets, done: Callable[[bytes], None]) -> None:
+    def __init__(self, session: Session, request: _MigrateRequest, targets: MigrationPool, done: Callable[[bytes], None]) -> None:
         self._session = session
         self._request = request
         self._targets = targets

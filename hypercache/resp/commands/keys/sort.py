@@ -11,7 +11,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.strings import WRONG_TYPE
-from hypercache.resp.execution.internal_request import runs_at_once
+from hypercache.resp.execution.internal_request import runs_locally
 from hypercache.resp.replies import array, bulk_or_nil, integer
 from hypercache.resp.reply_limit import Repeats
 from hypercache.resp.table import command
@@ -126,7 +126,7 @@ def _members_of(session: Session, value: Any, kind: type | None) -> list[bytes]:
 
 
 def _sort(session: Session, args: list[bytes], *, may_store: bool) -> bytes:
-    options = _parse(args, may_store=may_store, others_elsewhere=not runs_at_once(session))
+    options = _parse(args, may_store=may_store, others_elsewhere=not runs_locally(session))
     value: Any = session.store.get(args[1])
     kind = None if value is None else type_of(value).values
     if kind not in (None, List, Set, SortedSet):

@@ -84,7 +84,7 @@ def _flags(session: Session) -> str:
     """Return the flag letters for CLIENT LIST."""
     tracking = session.tracking
     return (
-        "O" * (session in session.server.observed.monitors)
+        "O" * (session in session.server.monitor.monitors)
         + "P" * bool(session.channels)
         + "x" * (session.transaction is not None)
         + "b" * (session.blocked is not None)
@@ -313,7 +313,7 @@ def client_unblock(session: Session, args: list[bytes]) -> bytes:
     if waiter is None:
         return ZERO
     by_error = len(args) == 4 and args[3].upper() == b"ERROR"
-    waiter.end(error("UNBLOCKED client unblocked via CLIENT UNBLOCK") if by_error else waiter.otherwise)
+    waiter.end(error("UNBLOCKED client unblocked via CLIENT UNBLOCK") if by_error else waiter.timeout_reply)
     return ONE
 
 

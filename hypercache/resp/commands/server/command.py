@@ -121,7 +121,7 @@ def command_info_command(session: Session, args: list[bytes]) -> bytes:
 
 def _cached(session: Session, entry: Command, describe: Callable[[int, Command], bytes]) -> bytes:
     """Return a command's cached description. Cluster clients request all of them, which takes tens of milliseconds."""
-    cache, key = session.server.table.told, (describe, entry.name, session.resp)
+    cache, key = session.server.table.reply_cache, (describe, entry.name, session.resp)
     if key not in cache:
         cache[key] = describe(session.resp, entry)
     return cache[key]

@@ -50,7 +50,7 @@ def ping(session: Session, args: list[bytes]) -> bytes:
     """Reply with PONG, or echo the argument."""
     if len(args) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
-    if session.only_listens:
+    if session.in_subscriber_mode:
         return bulks([b"pong", args[1] if len(args) == 2 else b""])
     return bulk(args[1]) if len(args) == 2 else PONG
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.execution.internal_request import runs_at_once
+from hypercache.resp.execution.internal_request import runs_locally
 from hypercache.resp.glob import Glob
 from hypercache.resp.parameters import parse_memory
 from hypercache.resp.replies import OK, array, boolean, bulk, double, error, help_lines, integer, mapping, nil, push, set_of, simple
@@ -138,7 +138,7 @@ def _populate(session: Session, args: list[bytes]) -> bytes:
     size = parse_int(args[2]) if len(args) > 2 else 0
     if not 0 <= count <= _POPULATED_MAX_COUNT or not 0 <= size <= session.server.value_max_bytes:
         raise CommandError("ERR value is out of range, must be positive")
-    if not runs_at_once(session):
+    if not runs_locally(session):
         raise CommandError("ERR DEBUG POPULATE requires a standalone node")
     store = session.store
     for number in range(count):
@@ -190,7 +190,7 @@ def _pause_cron(session: Session, args: list[bytes]) -> bytes:
 
 
 def _disable_deny_scripts(session: Session, args: list[bytes]) -> bytes:
-    session.server.scripting.runs_all = bool(parse_int(args[0]))
+    session.server.scripting.allows_noscript = bool(parse_int(args[0]))
     return OK
 
 

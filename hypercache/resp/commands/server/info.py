@@ -142,12 +142,12 @@ def _errorstats(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
-    if not server.observed.tells_latencies:
+    if not server.monitor.reports_latencies:
         return {}
     called = [(entry.name, entry.durations) for entry in server.table.called() if any(entry.durations.counts)]
     return {
         f"latency_percentiles_usec_{name}": ",".join(
-            [f"p{each:.10g}={durations.percentile(each / 100):.3f}" for each in server.observed.percentiles]
+            [f"p{each:.10g}={durations.percentile(each / 100):.3f}" for each in server.monitor.percentiles]
         )
         for name, durations in called
     }

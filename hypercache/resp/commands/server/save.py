@@ -20,7 +20,7 @@ _ADMIN: Final = "admin noscript"
 _RUNNING: Final = "ERR Background save already in progress"
 
 
-class Saving(Protocol):
+class Persistence(Protocol):
     """A node's local persistence, implemented by `hypercache.roles.wiring.persistence.LocalPersistence`."""
 
     @property
@@ -46,7 +46,7 @@ class Saving(Protocol):
         """Stop the node. ``save`` says whether to write a snapshot first; None follows the settings."""
 
 
-def _saving(session: Session, *modes: str) -> Saving:
+def _saving(session: Session, *modes: str) -> Persistence:
     """Return the node's persistence. Raises CommandError unless its mode is one of ``modes``."""
     saving = session.server.saving
     if saving is None or saving.mode not in modes:
@@ -55,7 +55,7 @@ def _saving(session: Session, *modes: str) -> Saving:
     return saving
 
 
-def _ready_to_save(session: Session, *modes: str) -> Saving:
+def _ready_to_save(session: Session, *modes: str) -> Persistence:
     """Like `_saving`, but also raises CommandError if a snapshot cannot start now."""
     saving = _saving(session, *modes)
     if saving.fault:

@@ -13,9 +13,9 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.limits import TRANSACTION_MAX_BYTES
-from hypercache.resp.execution.batch import is_fit, marks_request, run_batch
+from hypercache.resp.execution.batch import is_batchable, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
-from hypercache.resp.execution.internal_request import finish_call, runs_at_once, submit
+from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _GROUP: Final = "transactions"
 _FLAGS: Final = "noscript loading stale fast allow_busy"
 _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
-AT_ONCE: Final = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
+NEVER_QUEUED: Final = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 """Commands that run immediately inside MULTI."""
 
 
@@ -103,7 +103,7 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
     keys = [key for key in dict.fromkeys(args[1:]) if (store, key) not in session.watched]
     if not keys:
         return OK
-    if runs_at_once(session):
+    if runs_locally(session):
         for key in keys:
             session.watched[store, key] = store.mark(key)
         return OK
@@ -133,7 +133,7 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
     if transaction.has("denyoom") and not session.keyspace.make_room(session.store):
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
     queued = transaction.queued
-    if runs_at_once(session) and all(store.log is None for store, _ in watched):
+    if runs_locally(session) and all(store.log is None for store, _ in watched):
         run = partial(_run_all, session, queued, watched)
         write = next((each for each in queued if "write" in each[0].flags), None)
         if write is None or session.store.guard is None:
@@ -162,7 +162,7 @@ def _run_all(
             session.tracking.ran()
         return array(replies)
 
-    return session.server.aside.run(session, run) if any(entry.runs_script for entry, _ in queued) else run()
+    return session.server.scheduler.run(session, run) if any(entry.runs_script for entry, _ in queued) else run()
 
 
 def _run_durably(
@@ -179,7 +179,7 @@ def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
     refusal = _acl_error(session, entry, request)
     if refusal:
         return error(refusal)
-    if not entry.touches_session and not runs_at_once(session):
+    if not entry.touches_session and not runs_locally(session):
         # A queued SELECT switched to a store that is not local.
         return error(_NOT_ALLOWED.format(name=entry.name))
     reply = perform(session, entry, request)
@@ -191,19 +191,19 @@ def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
 
 def _acl_error(session: Session, entry: Command, request: list[bytes]) -> str:
     """Return the error for a queued command that the user's permissions no longer allow, or ""."""
-    rights = session.account.rights
+    rights = session.account.permissions
     denial = None if rights is None else rights.denial(entry, request)
     if denial is None:
         return ""
     session.server.users.denials.add(session, denial.reason, denial.name, context="multi")
-    return denial.line_in_transaction()
+    return denial.transaction_error()
 
 
 def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
     """Raise CommandError if a queued command spans slots, selects another store, or cannot go into the store's log."""
     log = session.store.log
     for entry, request in queued:
-        if entry.name == "select" or not (entry.touches_session or is_fit(session, entry)):
+        if entry.name == "select" or not (entry.touches_session or is_batchable(session, entry)):
             raise CommandError(
                 "EXECABORT Transaction discarded because of: " + _NOT_ALLOWED.format(name=entry.name).removeprefix("ERR ")
             )

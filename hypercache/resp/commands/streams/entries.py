@@ -28,15 +28,15 @@ stream_command = partial(command, group="stream", keys=(1, 1, 1), since="5.0.0")
 class Trim(msgspec.Struct):
     """Trim options: ``MAXLEN|MINID [=|~] threshold [LIMIT count]``. The first two fields are passed to `Stream.trim`."""
 
-    most: int | None = None
-    lowest: Id | None = None
+    max_length: int | None = None
+    min_id: Id | None = None
     inexact: bool = False  # approximate trimming (``~``)
     limit: int = -1  # maximum number of entries to remove; -1 if not given
 
     @property
     def is_given(self) -> bool:
         """Whether a trimming strategy was given."""
-        return self.most is not None or self.lowest is not None
+        return self.max_length is not None or self.min_id is not None
 
     def read(self, args: list[bytes], at: int) -> int:
         """Parse one option and return the index after it, or the same index if it is not a trim option."""
@@ -49,10 +49,10 @@ class Trim(msgspec.Struct):
                 self.inexact = args[at] == b"~"
             threshold = args[at + 1]
             if option == b"MINID":
-                self.lowest = parse_id(threshold)
+                self.min_id = parse_id(threshold)
             else:
-                self.most = parse_int(threshold)
-                if self.most < 0:
+                self.max_length = parse_int(threshold)
+                if self.max_length < 0:
                     raise CommandError("ERR The MAXLEN argument must be >= 0.")
             return at + 2
         if option == b"LIMIT" and remaining:
@@ -78,7 +78,7 @@ class Trim(msgspec.Struct):
             limit = 0
         elif limit < 0:
             limit = trim_limit(session.server.packing)
-        return value.trim(self.most, self.lowest, whole_nodes=self.inexact, limit=limit)
+        return value.trim(self.max_length, self.min_id, whole_nodes=self.inexact, limit=limit)
 
 
 def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:

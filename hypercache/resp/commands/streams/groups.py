@@ -8,7 +8,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.entries import stream_command
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
-from hypercache.resp.execution.run_at import at_moment, read_time
+from hypercache.resp.execution.run_at import read_time, with_fixed_time
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
 from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -121,7 +121,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     if args[4] in group.consumers:
         return ZERO
     group.consumer(args[4], session.store.now_ms)
-    changed(session, args[2], value, "t", NEW_CONSUMER, at_moment(session, args))
+    changed(session, args[2], value, "t", NEW_CONSUMER, with_fixed_time(session, args))
     return ONE
 
 
@@ -308,7 +308,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
         found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, fields)))
         touched = True
     if touched:
-        changed(session, args[1], value, "t", event, at_moment(session, args))
+        changed(session, args[1], value, "t", event, with_fixed_time(session, args))
     return array(found)
 
 
@@ -356,5 +356,5 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
             group.deliver(entry, args[3], Pending(args[3], now_ms, pending.count + (not just_ids)))
             found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, fields)))
     if found or deleted:
-        changed(session, args[1], value, "t", event, at_moment(session, args))
+        changed(session, args[1], value, "t", event, with_fixed_time(session, args))
     return array([bulk(id_text(cursor)), array(found), array(deleted)])

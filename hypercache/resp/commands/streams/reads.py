@@ -11,7 +11,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entries_reply, entry_reply, id_text, parse_id
-from hypercache.resp.execution.run_at import at_moment
+from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.replies import array, bulk, bulks, mapping, null_array
 from hypercache.resp.reply_limit import Repeats, check_repeats
 from hypercache.resp.reply_scanner import elements
@@ -101,7 +101,7 @@ def _pairs(args: Sequence[bytes], reading: _ReadOptions) -> list[tuple[bytes, by
     return list(zip(args[reading.first : reading.first + count], args[reading.first + count :], strict=True))
 
 
-def _answer(session: Session, found: list[tuple[bytes, bytes]]) -> bytes:
+def _reply(session: Session, found: list[tuple[bytes, bytes]]) -> bytes:
     if not found:
         return null_array(session.resp)
     pairs = [(bulk(key), entries) for key, entries in found]
@@ -161,7 +161,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
         if value is not None and begin is not None and value.top_id >= begin and len(value):
             found.append((key, entries_reply(value.range(begin, count=reading.count))))
             repeats.note(key, len(found[-1][1]))
-    return _answer(session, found)
+    return _reply(session, found)
 
 
 # XREADGROUP
@@ -213,9 +213,9 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
         found.append((key, entries))
         options = [b"noack"] if reading.silent else []
         prefix = [b"xreadgroup", b"group", reading.group, reading.consumer, b"count", b"%d" % reading.count, *options]
-        delta = at_moment(session, [*prefix, b"streams", key, b">" if after is None else id_text(after)])
+        delta = with_fixed_time(session, [*prefix, b"streams", key, b">" if after is None else id_text(after)])
         changed(session, key, value, "t", event, delta)
-    return _answer(session, found)
+    return _reply(session, found)
 
 
 def _deliver(value: Stream, group: Group, reading: _ReadOptions, now_ms: int) -> bytes:

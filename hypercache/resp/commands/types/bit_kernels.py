@@ -8,7 +8,7 @@ from typing import Final
 
 from hypercache.core import COMPILED
 
-__all__ = ["OPERATIONS", "combined", "count_ones", "first_other"]
+__all__ = ["OPERATIONS", "combined", "count_ones", "first_mismatch"]
 
 _CHUNK_BYTES: Final = 1 << 16
 """Chunks of this size stay in the CPU cache and need little extra memory."""
@@ -53,6 +53,6 @@ def _combined(operation: bytes, values: list[bytes]) -> bytes:
 
 
 if COMPILED:
-    from hypercache.core._compiled import combined, count_ones, first_other
+    from hypercache.core._compiled import combined, count_ones, first_mismatch
 else:
-    combined, count_ones, first_other = _combined, _count_ones, _first_other
+    combined, count_ones, first_mismatch = _combined, _count_ones, _first_other

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
-from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_other
+from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_mismatch
 from hypercache.resp.commands.types.strings import missing_string
-from hypercache.resp.execution.incremental import at_length, whole
+from hypercache.resp.execution.incremental import run_incrementally, run_to_completion
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import MINUS_ONE, ONE, ZERO, integer
 from hypercache.resp.table import Walk, command
@@ -116,7 +116,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes | None:
 
 def _run(session: Session, args: list[bytes], size: int, walk: Walk) -> bytes | None:
     """Run an operation over ``size`` bytes: immediately if small, otherwise as a long-running command."""
-    return whole(walk) if size <= WORK_AT_ONCE_BYTES else at_length(session, args, walk)
+    return run_to_completion(walk) if size <= WORK_AT_ONCE_BYTES else run_incrementally(session, args, walk)
 
 
 @_command("bitpos", -3, "readonly", "Finds the first set or clear bit in a string.", since="2.8.7")
@@ -157,7 +157,7 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     # Only the first byte needs a mask. A match past the last bit is discarded below.
     byte = (value[i] ^ flip) & 0xFF >> (low & 7)
     if not byte:
-        i = yield partial(first_other, value, i + 1, last, flip)
+        i = yield partial(first_mismatch, value, i + 1, last, flip)
         if i >= last:
             return integer(not_found)
         byte = value[i] ^ flip

@@ -9,7 +9,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.types.geohash import LATITUDE_MAX, LONGITUDE_MAX, Shape, cell_of, distance, geohash, place_of
+from hypercache.resp.commands.types.geohash import LATITUDE_MAX, LONGITUDE_MAX, Shape, cell_of, decode_location, distance, geohash
 from hypercache.resp.commands.types.scores import parse_double
 from hypercache.resp.commands.types.sorted_sets import zadd
 from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulk_or_nil, integer, nil, null_array
@@ -74,7 +74,7 @@ def geopos(session: Session, args: list[bytes]) -> bytes:
     value = _scores(session, args[1])
     return array(
         [
-            array([_coordinate(session.resp, degrees) for degrees in place_of(value[member])])
+            array([_coordinate(session.resp, degrees) for degrees in decode_location(value[member])])
             if member in value
             else null_array(session.resp)
             for member in args[2:]
@@ -86,7 +86,9 @@ def geopos(session: Session, args: list[bytes]) -> bytes:
 def geohash_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the standard geohash strings of members."""
     value = _scores(session, args[1])
-    return array([bulk_or_nil(session.resp, geohash(*place_of(value[each])) if each in value else None) for each in args[2:]])
+    return array(
+        [bulk_or_nil(session.resp, geohash(*decode_location(value[each])) if each in value else None) for each in args[2:]]
+    )
 
 
 @_command("geodist", -4, "readonly", "Returns the distance between two members of a geospatial index.")
@@ -98,7 +100,7 @@ def geodist(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
     if value is None or args[2] not in value or args[3] not in value:
         return nil(session.resp)
-    return _length(distance(place_of(value[args[2]]), place_of(value[args[3]])) / unit)
+    return _length(distance(decode_location(value[args[2]]), decode_location(value[args[3]])) / unit)
 
 
 # Searches
@@ -167,7 +169,7 @@ class _Search(msgspec.Struct):
         for cell in shape.cells():
             lowest, beyond = cell.scores
             for score, member in value.between(lowest, beyond):
-                meters = shape.distance_within(place_of(score))
+                meters = shape.distance_within(decode_location(score))
                 if meters is not None:
                     found.append((meters, score, member))
                     if len(found) == limit:
@@ -196,14 +198,14 @@ class _Search(msgspec.Struct):
         if self.with_score:
             parts.append(integer(int(score)))
         if self.with_place:
-            parts.append(array([_coordinate(resp, degrees) for degrees in place_of(score)]))
+            parts.append(array([_coordinate(resp, degrees) for degrees in decode_location(score)]))
         return array(parts)
 
 
 def _member_location(value: SortedSet, member: bytes) -> tuple[float, float]:
     if member not in value:
         raise CommandError("ERR could not decode requested zset member")
-    return place_of(value[member])
+    return decode_location(value[member])
 
 
 def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool) -> bytes:

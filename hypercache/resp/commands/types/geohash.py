@@ -45,7 +45,7 @@ class Cell(msgspec.Struct, frozen=True):
         south, north = [-LATITUDE_MAX + (i / count) * (2 * LATITUDE_MAX) for i in (self.north, self.north + 1)]
         return west, south, east, north
 
-    def beside(self, east: int, north: int) -> Cell:
+    def neighbor(self, east: int, north: int) -> Cell:
         """Return the cell at an offset to the east and north, wrapping around at the map's edges."""
         mask = (1 << self.steps) - 1
         return Cell((self.east + east) & mask, (self.north + north) & mask, self.steps)
@@ -64,7 +64,7 @@ def _spread(number: int) -> int:
     return number
 
 
-def _gathered(number: int) -> int:
+def _squash(number: int) -> int:
     """Extract the even bits of a number; the inverse of `_spread`."""
     number &= 0x5555555555555555
     for shift, mask in (
@@ -86,10 +86,10 @@ def cell_of(longitude: float, latitude: float, steps: int = STEPS, *, highest: f
     return Cell(east & 0xFFFFFFFF, north & 0xFFFFFFFF, steps)
 
 
-def place_of(score: float) -> tuple[float, float]:
+def decode_location(score: float) -> tuple[float, float]:
     """Decode a score into longitude and latitude."""
     number = int(score)
-    west, south, east, north = Cell(_gathered(number >> 1), _gathered(number), STEPS).bounds
+    west, south, east, north = Cell(_squash(number >> 1), _squash(number), STEPS).bounds
     longitude, latitude = (west + east) / 2, (south + north) / 2
     return (max(-LONGITUDE_MAX, min(LONGITUDE_MAX, longitude)), max(-LATITUDE_MAX, min(LATITUDE_MAX, latitude)))
 
@@ -142,10 +142,10 @@ class Shape(msgspec.Struct, frozen=True):
         steps = _steps_for(self.radius if circle else sqrt(wide * wide + high * high), latitude)
         middle = cell_of(longitude, latitude, steps)
         if steps > 1 and (
-            middle.beside(0, 1).bounds[3] < north
-            or middle.beside(0, -1).bounds[1] > south
-            or middle.beside(1, 0).bounds[2] < east
-            or middle.beside(-1, 0).bounds[0] > west
+            middle.neighbor(0, 1).bounds[3] < north
+            or middle.neighbor(0, -1).bounds[1] > south
+            or middle.neighbor(1, 0).bounds[2] < east
+            or middle.neighbor(-1, 0).bounds[0] > west
         ):
             steps -= 1
             middle = cell_of(longitude, latitude, steps)
@@ -161,7 +161,7 @@ class Shape(msgspec.Struct, frozen=True):
             around = [(x, y) for x, y in around if not needless & {(x, 0), (0, y)}]
         found = [middle]
         for x, y in around:
-            cell = middle.beside(x, y)
+            cell = middle.neighbor(x, y)
             # On a coarse grid, neighbours may be the same cell.
             if cell != found[-1]:
                 found.append(cell)

@@ -51,7 +51,7 @@ def _hash(element: bytes) -> int:
     return found ^ found >> 47
 
 
-def place_of(element: bytes) -> tuple[int, int]:
+def register_of(element: bytes) -> tuple[int, int]:
     """Return an element's register index and its minimum register value."""
     hashed = _hash(element)
     run = hashed >> 14 | 1 << _RUN_BITS
@@ -111,7 +111,7 @@ def _sparse(registers: bytes | bytearray) -> bytes | None:
     return bytes(parts)
 
 
-def built(registers: bytes | bytearray, sparse_max: int, *, dense: bool) -> bytes:
+def encode(registers: bytes | bytearray, sparse_max: int, *, dense: bool) -> bytes:
     """Encode registers. The result is sparse if it fits ``sparse_max`` bytes, unless ``dense`` is set."""
     runs = None if dense else _sparse(registers)
     if runs is not None and len(runs) + _HEAD_BYTES <= sparse_max:
@@ -119,7 +119,7 @@ def built(registers: bytes | bytearray, sparse_max: int, *, dense: bool) -> byte
     return _HEAD + bytes(4) + _STALE + b64decode(registers[::-1].translate(_TO_DIGITS))[::-1]
 
 
-def counted(registers: bytes | bytearray) -> int:
+def estimate(registers: bytes | bytearray) -> int:
     """Estimate the cardinality."""
     total = float(REGISTERS_COUNT)
     counts = [registers.count(number) for number in range(_RUN_BITS + 2)]

@@ -39,7 +39,7 @@ def pfadd(session: Session, args: list[bytes]) -> bytes:
     registers = bytearray(hll.registers_of(current))
     updated = value is None
     for element in args[2:]:
-        index, run = hll.place_of(element)
+        index, run = hll.register_of(element)
         if registers[index] < run:
             registers[index] = run
             updated = True
@@ -47,7 +47,7 @@ def pfadd(session: Session, args: list[bytes]) -> bytes:
         return ZERO
     delta = args if value is not None else None
     sparse_max = session.server.packing.hll_sparse_max_bytes
-    session.store.replace(key, hll.built(registers, sparse_max, dense=hll.is_dense(current)), delta)
+    session.store.replace(key, hll.encode(registers, sparse_max, dense=hll.is_dense(current)), delta)
     notify(session, "$", "pfadd", key)
     return ONE
 
@@ -76,7 +76,7 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
 def pfcount(session: Session, args: list[bytes]) -> bytes:
     """Reply with the estimated cardinality of the union of the keys."""
     if len(args) > 2:
-        return integer(hll.counted(_merged(session, args[1:])[0]))
+        return integer(hll.estimate(_merged(session, args[1:])[0]))
     value = read(session, args[1])
     return ZERO if value is None else integer(_cached_estimate(value))
 
@@ -84,7 +84,7 @@ def pfcount(session: Session, args: list[bytes]) -> bytes:
 @lru_cache(maxsize=_COUNTED_MAX_COUNT)
 def _cached_estimate(value: bytes) -> int:
     hll.check(value)
-    return hll.counted(hll.registers_of(value))
+    return hll.estimate(hll.registers_of(value))
 
 
 @_command(
@@ -98,7 +98,7 @@ def _cached_estimate(value: bytes) -> int:
 def pfmerge(session: Session, args: list[bytes]) -> bytes:
     """Merge all keys, including the destination, into the destination."""
     registers, dense = _merged(session, args[1:])
-    session.store.replace(args[1], hll.built(registers, session.server.packing.hll_sparse_max_bytes, dense=dense))
+    session.store.replace(args[1], hll.encode(registers, session.server.packing.hll_sparse_max_bytes, dense=dense))
     notify(session, "$", "pfadd", args[1])
     return OK
 
@@ -108,10 +108,10 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
     """Reply with OK if the estimate for a few thousand elements is within 3 standard errors."""
     registers = bytearray(hll.REGISTERS_COUNT)
     for number in range(_SELF_TEST_COUNT):
-        index, run = hll.place_of(b"%d" % number)
+        index, run = hll.register_of(b"%d" % number)
         registers[index] = max(registers[index], run)
-    packed = hll.built(registers, 0, dense=True)
-    if hll.registers_of(packed) != registers or abs(hll.counted(registers) / _SELF_TEST_COUNT - 1) > 3 * _ERROR:
+    packed = hll.encode(registers, 0, dense=True)
+    if hll.registers_of(packed) != registers or abs(hll.estimate(registers) / _SELF_TEST_COUNT - 1) > 3 * _ERROR:
         raise CommandError("ERR HyperLogLog self-test failed")
     return OK
 
@@ -137,5 +137,5 @@ def pfdebug(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(f"ERR Unknown PFDEBUG subcommand '{args[1].decode(errors='replace')}'")
     registers = hll.registers_of(value)
     if not dense:
-        session.store.replace(args[2], hll.built(registers, 0, dense=True))
+        session.store.replace(args[2], hll.encode(registers, 0, dense=True))
     return array([integer(number) for number in registers]) if name == b"GETREG" else integer(not dense)

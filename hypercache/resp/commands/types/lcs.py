@@ -23,7 +23,7 @@ Match = tuple[int, int, int, int]
 """First and last index in the first string, then in the second."""
 
 
-def _places(data: bytes, wanted: set[int]) -> dict[int, int]:
+def _match_masks(data: bytes, wanted: set[int]) -> dict[int, int]:
     """Return a bit mask for each wanted byte, with bit k set if the byte occurs at index k."""
     # Parsing binary digits takes linear time; setting bits one by one would copy the integer each time.
     backwards = data[::-1]
@@ -51,7 +51,7 @@ def length_of(first: bytes, second: bytes) -> int:
     """Return the length of the longest common subsequence."""
     shorter, longer = sorted((first, second), key=len)
     row = ones = (1 << len(longer)) - 1
-    masks = _places(longer, set(shorter))
+    masks = _match_masks(longer, set(shorter))
     for byte in shorter:
         hits = row & masks[byte]
         row = ((row + hits) | (row - hits)) & ones
@@ -70,7 +70,7 @@ def matched_pairs(first: bytes, second: bytes) -> list[tuple[int, int]]:
 
 def _walk_first(first: bytes, second: bytes) -> list[tuple[int, int]]:
     """Backtrack through a table whose rows are prefixes of the first string."""
-    masks = _places(second, set(first))
+    masks = _match_masks(second, set(first))
     rows = _rows(first, second, masks)
     pairs = []
     i, j = len(first), len(second)
@@ -90,7 +90,7 @@ def _walk_first(first: bytes, second: bytes) -> list[tuple[int, int]]:
 
 def _walk_second(first: bytes, second: bytes) -> list[tuple[int, int]]:
     """Backtrack through a table whose rows are prefixes of the second string."""
-    masks = _places(first, set(second))
+    masks = _match_masks(first, set(second))
     rows = _rows(second, first, masks)
     pairs = []
     i, j = len(first), len(second)

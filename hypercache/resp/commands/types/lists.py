@@ -251,13 +251,13 @@ def lpos(session: Session, args: list[bytes]) -> bytes:
         else:
             max_length = positive(args[i + 1], "MAXLEN can't be negative")
     value = look_up(session, args[1], List) or ()
-    found = _places(value, args[2], abs(rank), 1 if count is None else count, max_length, backwards=rank < 0)
+    found = _find_indexes(value, args[2], abs(rank), 1 if count is None else count, max_length, backwards=rank < 0)
     if count is not None:
         return array([integer(index) for index in found])
     return integer(found[0]) if found else nil(session.resp)
 
 
-def _places(value: Sequence[bytes], element: bytes, rank: int, count: int, max_length: int, *, backwards: bool) -> list[int]:
+def _find_indexes(value: Sequence[bytes], element: bytes, rank: int, count: int, max_length: int, *, backwards: bool) -> list[int]:
     length = len(value)
     scanned = islice(reversed(value) if backwards else iter(value), max_length or None)
     matches = (index for index, each in enumerate(scanned) if each == element)
@@ -386,7 +386,7 @@ def brpop(session: Session, args: list[bytes]) -> bytes:
     return _pop_first(session, args[1:-1], None, left=False)
 
 
-def first_of_several(args: list[bytes], index: int, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bytes, int]:
+def parse_mpop_args(args: list[bytes], index: int, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bytes, int]:
     """Parse ``numkeys key … end [COUNT count]`` from the given argument index. Return the keys, the end and the count."""
     try:
         number = parse_int(args[index])
@@ -408,7 +408,7 @@ def first_of_several(args: list[bytes], index: int, ends: tuple[bytes, bytes]) -
 
 
 def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
-    keys, end, count = first_of_several(args, index, (b"LEFT", b"RIGHT"))
+    keys, end, count = parse_mpop_args(args, index, (b"LEFT", b"RIGHT"))
     return _pop_first(session, keys, count, left=end == b"LEFT")
 
 

@@ -30,7 +30,7 @@ def scan(
     args: list[bytes],
     kind: type[_Value],
     members_of: Callable[[_Value], Members],
-    shown: Callable[[_Value, bytes], Iterable[bytes]],
+    expand: Callable[[_Value, bytes], Iterable[bytes]],
     *,
     knows_novalues: bool = False,
 ) -> bytes:
@@ -45,7 +45,7 @@ def scan(
     if not pattern.matches_all:
         found = list(filter(pattern.matches, found))
     return array(
-        [bulk(b"%d" % cursor), bulks(found if members_only else [element for each in found for element in shown(value, each)])]
+        [bulk(b"%d" % cursor), bulks(found if members_only else [element for each in found for element in expand(value, each)])]
     )
 
 

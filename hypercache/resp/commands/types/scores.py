@@ -85,7 +85,7 @@ def _bound(text: bytes) -> float:
     return number
 
 
-def by_text(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
+def by_lex(lowest: bytes, highest: bytes, value: SortedSet | None) -> Range:
     """Parse a lexicographical range: ``[a``, ``(a``, ``-``, ``+``. Raises CommandError if it is invalid."""
     for each in (lowest, highest):
         if each[:1] not in (b"[", b"(") and each not in (b"-", b"+"):

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.types.lists import counted_keys, first_of_several, parse_timeout, positive, waits
+from hypercache.resp.commands.types.lists import counted_keys, parse_mpop_args, parse_timeout, positive, waits
 from hypercache.resp.commands.types.scan import scan
-from hypercache.resp.commands.types.scores import Range, by_rank, by_score, by_text, pairs_reply, parse_double
+from hypercache.resp.commands.types.scores import Range, by_lex, by_rank, by_score, pairs_reply, parse_double
 from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, integer, nil, null_array
 from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
@@ -220,13 +220,13 @@ def _parse_range_query(
         elif option == b"REV" and reverse is None:
             query.reverse = reverse = True
         elif option in (b"BYSCORE", b"BYLEX") and chosen is None:
-            query.find = chosen = by_score if option == b"BYSCORE" else by_text
+            query.find = chosen = by_score if option == b"BYSCORE" else by_lex
         else:
             raise CommandError(SYNTAX_ERROR)
         i += 1
     if query.limited and query.find is by_rank:
         raise CommandError("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
-    if query.with_scores and query.find is by_text:
+    if query.with_scores and query.find is by_lex:
         raise CommandError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
     return query
 
@@ -265,9 +265,9 @@ zrangebyscore = _range_command("zrangebyscore", "1.0.5", "Returns members within
 zrevrangebyscore = _range_command(
     "zrevrangebyscore", "2.2.0", "Returns members within a range of scores in reverse order.", by_score, reverse=True
 )
-zrangebylex = _range_command("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_text, reverse=False)
+zrangebylex = _range_command("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_lex, reverse=False)
 zrevrangebylex = _range_command(
-    "zrevrangebylex", "2.8.9", "Returns members within a lexicographical range in reverse order.", by_text, reverse=True
+    "zrevrangebylex", "2.8.9", "Returns members within a lexicographical range in reverse order.", by_lex, reverse=True
 )
 
 
@@ -297,7 +297,7 @@ def _count_command(name: str, since: str, summary: str, find: FindRange) -> Comm
 
 
 zcount = _count_command("zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score)
-zlexcount = _count_command("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_text)
+zlexcount = _count_command("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_lex)
 
 
 def _remove_command(name: str, since: str, summary: str, find: FindRange) -> Command:
@@ -318,7 +318,7 @@ def _remove_command(name: str, since: str, summary: str, find: FindRange) -> Com
 
 zremrangebyrank = _remove_command("zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank)
 zremrangebyscore = _remove_command("zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score)
-zremrangebylex = _remove_command("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_text)
+zremrangebylex = _remove_command("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_lex)
 
 
 # Pops
@@ -397,7 +397,7 @@ bzpopmax = _blocking_pop("bzpopmax", "Removes and returns the member with the hi
 
 
 def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
-    keys, end, count = first_of_several(args, index, (b"MIN", b"MAX"))
+    keys, end, count = parse_mpop_args(args, index, (b"MIN", b"MAX"))
     first = _first_of(session, keys)
     if first is None:
         return null_array(session.resp)

@@ -20,7 +20,7 @@ from hypercache.resp.arguments import (
     set_options,
     slice_bounds,
 )
-from hypercache.resp.execution.incremental import at_length
+from hypercache.resp.execution.incremental import run_incrementally
 from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
@@ -345,7 +345,7 @@ def _range(session: Session, args: list[bytes]) -> bytes | None:
         return EMPTY_BULK
     low, high = slice_bounds(start, end, len(value))
     if high - low > WORK_AT_ONCE_BYTES:
-        return at_length(session, args, _large_substring(value, low, high))
+        return run_incrementally(session, args, _large_substring(value, low, high))
     return bulk(value[low:high])
 
 

@@ -47,7 +47,7 @@ class _Sources(msgspec.Struct):
     scores: list[Scores]  # weighted scores of each input
     aggregate: Callable[[float, float], float] = _sum
     with_scores: bool = False
-    most: int = 0  # LIMIT of ZINTERCARD; 0 for unlimited
+    limit: int = 0  # LIMIT of ZINTERCARD; 0 for unlimited
 
 
 def _sources(session: Session, args: list[bytes], index: int, name: str, *, weighs: bool, stores: bool, counts: bool) -> _Sources:
@@ -75,7 +75,7 @@ def _sources(session: Session, args: list[bytes], index: int, name: str, *, weig
             sources.with_scores = True
         elif option == b"LIMIT" and counts and remaining:
             i += 1
-            sources.most = positive(args[i], "LIMIT can't be negative")
+            sources.limit = positive(args[i], "LIMIT can't be negative")
         else:
             raise CommandError(SYNTAX_ERROR)
         i += 1
@@ -116,7 +116,7 @@ def _intersection(sources: _Sources) -> Scores:
             total = sources.aggregate(total, other)
         else:
             found[member] = total
-            if len(found) == sources.most:
+            if len(found) == sources.limit:
                 break
     return found
 
