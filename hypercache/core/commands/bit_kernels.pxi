@@ -1,5 +1,5 @@
-# Work on long strings, which needs no lock of the interpreter's: whoever does it in a thread holds nobody up.
-# `hypercache.resp.commands.types.bit_kernels` has the same in Python.
+# Bit operations on large strings. They release the GIL, so running them in a thread does not block the reactor.
+# `hypercache.resp.commands.types.bit_kernels` is the Python equivalent.
 
 cdef extern from *:
     """
@@ -10,7 +10,7 @@ cdef extern from *:
         return word;
     }
 
-    /* Counts in bytes for as long as these cannot overflow; compilers make vectors of it. */
+    /* Sums per-byte counts for as long as they cannot overflow. Compilers vectorize this. */
     static int64_t hc_ones(const uint8_t *at, size_t size)
     {
         int64_t total = 0;
@@ -61,7 +61,7 @@ cdef extern from *:
 
 
 def count_ones(bytes text not None, size_t first, size_t end):
-    """Return how many bits are set from a byte to before another one."""
+    """Return the number of set bits in the bytes from `first` up to `end`."""
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef int64_t count
     end = min(end, <size_t>PyBytes_GET_SIZE(text))
@@ -71,7 +71,7 @@ def count_ones(bytes text not None, size_t first, size_t end):
 
 
 def first_mismatch(bytes text not None, size_t first, size_t end, uint8_t dull):
-    """Return the place of the first byte that is another one, from a place on; ``end`` where there is none before that."""
+    """Return the offset of the first byte from `first` on that differs from the given one, or ``end``."""
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef size_t count
     end = min(end, <size_t>PyBytes_GET_SIZE(text))
@@ -81,7 +81,7 @@ def first_mismatch(bytes text not None, size_t first, size_t end, uint8_t dull):
 
 
 def combined(bytes operation not None, list texts not None):
-    """Return what AND, OR, XOR or NOT makes of strings; a shorter one is followed by zeros."""
+    """Return the AND, OR, XOR or NOT of strings. Shorter strings are padded with zeros."""
     cdef int code = [b"AND", b"OR", b"XOR", b"NOT"].index(operation)
     cdef size_t length = max(map(len, texts)), size
     cdef bytes result = PyBytes_FromStringAndSize(NULL, length)

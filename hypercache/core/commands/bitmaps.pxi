@@ -1,4 +1,4 @@
-# Commands on short strings as rows of bits, the first byte's highest bit first.
+# Bitmap commands, SETRANGE and LCS on short strings. Bit 0 is the highest bit of the first byte.
 
 cdef enum:
     FIELDS_MAX_COUNT = 16
@@ -14,7 +14,7 @@ cdef enum Overflow:
 
 
 cdef struct Field:
-    # A step of BITFIELD: an integer's first bit, its width, and what becomes of it: GET, SET or INCRBY.
+    # One BITFIELD operation: the integer's bit offset and width, and GET, SET or INCRBY.
     size_t offset
     int width, step
     bint signed
@@ -23,14 +23,14 @@ cdef struct Field:
 
 
 cdef struct Text:
-    # What lies under a key, and whose it is.
+    # A key lookup and its string value.
     Found found
     const uint8_t* at
     size_t size
 
 
 cdef bint look_for_text(Engine engine, Argument* key, Text* text) except -1:
-    """Find a short string; a missing one is empty. False where there is another value."""
+    """Look up a short string; a missing key counts as empty. Return False for any other value."""
     text.at, text.size = NULL, 0
     if not look(engine, key, &text.found):
         return False
@@ -42,7 +42,7 @@ cdef bint look_for_text(Engine engine, Argument* key, Text* text) except -1:
 
 
 cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing but the replies has changed."""
+    """Run a bitmap command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, first = 0, last = -1
     cdef size_t place
@@ -86,7 +86,7 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out)
                 number += 1
             add_number(out, c":", number)
         else:
-            # Behind the end there are zeros; an empty string has no end, a missing one has.
+            # Bits past the end count as 0, as do those of a missing key. An existing empty string gives -1.
             add_number(out, c":", -1 if number or (text.found.record != NULL and not text.size) else 8 * text.size)
         return True
     if op == SETRANGE:
@@ -111,7 +111,7 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out)
 
 
 cdef bint patch(Engine engine, Text* text, size_t place, Argument* piece, Output* out) except -1:
-    """Write a piece into a string, with zeros before it where it lies behind the end; answer how long that is then."""
+    """Overwrite part of a string, padding with zeros if needed. Reply with the new length unless `out` is NULL."""
     cdef char* room = engine.core.scratch
     cdef Argument value
     value.at, value.size = room, max(text.size, place + piece.size)
@@ -175,7 +175,7 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, Output* out) excep
 # BITFIELD
 
 cdef bint read_field(Argument* kind, Argument* place, Field* field) noexcept nogil:
-    """Read an integer's type and place; False where these are not plain."""
+    """Parse a field's type and offset. Return False if either is unusual."""
     cdef int64_t number = 0
     cdef bint multiplied = place.size > 1 and place.at[0] == c"#"
     field.signed = kind.size > 1 and kind.at[0] == c"i"
@@ -191,7 +191,7 @@ cdef bint read_field(Argument* kind, Argument* place, Field* field) noexcept nog
 
 
 cdef Wide integer_at(const uint8_t* text, size_t size, Field* field) noexcept nogil:
-    """Return an integer; behind the end there are zeros."""
+    """Read a field's integer. Bits past the end count as 0."""
     cdef uint64_t number = 0
     cdef size_t bit
     for bit in range(field.offset, field.offset + field.width):
@@ -202,7 +202,7 @@ cdef Wide integer_at(const uint8_t* text, size_t size, Field* field) noexcept no
 
 
 cdef inline Wide fitted(Field* field, Wide number) noexcept nogil:
-    """Return what the lowest bits of a number are as an integer of a field's type."""
+    """Wrap a number to a field's width and signedness."""
     cdef Wide end = <Wide>1 << field.width
     number &= end - 1
     return number - end if field.signed and number >> (field.width - 1) else number
@@ -265,7 +265,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, T
         elif field.signed:
             number = field.number
         else:
-            # A negative one is the unsigned one of the same bits.
+            # A negative value is reinterpreted as unsigned.
             number = <uint64_t>field.number
         lowest = -(<Wide>1 << (field.width - 1)) if field.signed else 0
         highest = lowest + (<Wide>1 << field.width) - 1
@@ -297,7 +297,7 @@ cdef enum:
 
 
 cdef bint answer_common(Engine engine, Argument* a, int count, Output* out) except -1:
-    """Run ``LCS key key [LEN]``, the way that Redis walks through its table."""
+    """Run ``LCS key key [LEN]``, backtracking through the table in the same order as Redis."""
     cdef Text first, second
     cdef uint16_t* lengths = <uint16_t*>engine.core.scratch
     cdef size_t i, j, width, left

@@ -1,5 +1,5 @@
-# Places on the earth, which are scores of sorted sets. Every step is that of `hypercache.resp.commands.types.geohash`, so that equal numbers
-# come out.
+# Geospatial commands. Locations are stored as sorted set scores. The arithmetic matches `hypercache.resp.commands.types.geohash`
+# step by step, so that the results are identical.
 
 cdef enum:
     PLACE_STEPS = 26
@@ -32,13 +32,13 @@ cdef struct Search:
 cdef struct Near:
     double away
     Member member
-    # What it is sorted by: of equally far ones that comes first which was found first.
+    # The sort key. Ties keep the order in which they were found.
     double rank
     int64_t number
 
 
 cdef uint64_t spread(uint64_t number) noexcept nogil:
-    """Return a number with a zero behind each bit."""
+    """Spread a number's bits to the even positions."""
     number = (number | number << 16) & 0x0000FFFF0000FFFFULL
     number = (number | number << 8) & 0x00FF00FF00FF00FFULL
     number = (number | number << 4) & 0x0F0F0F0F0F0F0F0FULL
@@ -47,7 +47,7 @@ cdef uint64_t spread(uint64_t number) noexcept nogil:
 
 
 cdef uint64_t every_other(uint64_t number) noexcept nogil:
-    """Return every other bit of a number, from the lowest on."""
+    """Collect the bits at the even positions."""
     number &= 0x5555555555555555ULL
     number = (number | number >> 1) & 0x3333333333333333ULL
     number = (number | number >> 2) & 0x0F0F0F0F0F0F0F0FULL
@@ -57,7 +57,7 @@ cdef uint64_t every_other(uint64_t number) noexcept nogil:
 
 
 cdef Cell cell_of(Place* place, int steps, double highest) noexcept nogil:
-    """Return the cell of a place, on a map that reaches to a latitude."""
+    """Return a location's geohash cell on a map whose latitudes end at `highest`."""
     cdef double count = <double>(1 << steps)
     cdef Cell cell
     cell.east = <int64_t>((place.longitude + LONGITUDE_MOST) / (2 * LONGITUDE_MOST) * count)
@@ -71,7 +71,7 @@ cdef inline uint64_t number_of(Cell* cell) noexcept nogil:
 
 
 cdef void bounds_of(Cell* cell, double* bounds) noexcept nogil:
-    """Return west, south, east and north, in degrees."""
+    """Write a cell's west, south, east and north bounds in degrees."""
     cdef double count = <double>(1 << cell.steps)
     bounds[0] = -LONGITUDE_MOST + (cell.east / count) * (2 * LONGITUDE_MOST)
     bounds[1] = -LATITUDE_MOST + (cell.north / count) * (2 * LATITUDE_MOST)
@@ -80,7 +80,7 @@ cdef void bounds_of(Cell* cell, double* bounds) noexcept nogil:
 
 
 cdef bint place_of_score(double score, Place* place) noexcept nogil:
-    """Find the place that a score stands for; False for one that is none."""
+    """Decode a score into a location. Return False if it is not a geohash."""
     cdef Cell cell
     cdef double[4] bounds
     if not 0 <= score < <double>(1LL << 53):
@@ -93,7 +93,7 @@ cdef bint place_of_score(double score, Place* place) noexcept nogil:
 
 
 cdef double distance(Place first, Place second) noexcept nogil:
-    """Return the distance of two places in meters, along the surface of a sphere."""
+    """Return the great-circle distance between two locations in meters."""
     cdef double lift = sin((second.longitude * DEGREE - first.longitude * DEGREE) / 2)
     cdef double south = first.latitude * DEGREE, north = second.latitude * DEGREE, height
     if lift == 0:
@@ -103,7 +103,7 @@ cdef double distance(Place first, Place second) noexcept nogil:
 
 
 cdef bint to_place(Argument* text, Place* place) except -1:
-    """Read longitude and latitude; False where that is for Python."""
+    """Parse longitude and latitude. Return False to fall back to Python."""
     if not to_score(text[0].at, text[0].size, &place.longitude) or not to_score(text[1].at, text[1].size, &place.latitude):
         return False
     return fabs(place.longitude) <= LONGITUDE_MOST and fabs(place.latitude) <= LATITUDE_MOST
@@ -195,14 +195,14 @@ cdef bint answer_places(Engine engine, Request* request, Argument* a, Member* me
 
 
 cdef struct Placing:
-    # A ZADD that sets scores which stand for places.
+    # The ZADD request equivalent to a GEOADD.
     Request request
     Argument[5 + 2 * PLACES_AT_ONCE_MAX_COUNT] texts
     char[PLACES_AT_ONCE_MAX_COUNT][NUMBER_MAX_BYTES] digits
 
 
 cdef bint read_placing(Request* request, Argument* a, Placing* placing) except -1:
-    """Read ``GEOADD key [NX|XX] [CH] longitude latitude member …``; False where that is for Python."""
+    """Parse ``GEOADD key [NX|XX] [CH] longitude latitude member …``. Return False to fall back to Python."""
     cdef int count = request.count, at = 2, some
     cdef Argument* texts = placing.texts
     cdef Place place
@@ -237,7 +237,7 @@ cdef int add_places(Engine engine, Request* request, Argument* a, Making* made, 
 # Searches
 
 cdef bint search_places(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run GEOSEARCH, GEOSEARCHSTORE, GEORADIUS and its like; False where Python must."""
+    """Run GEOSEARCH, GEOSEARCHSTORE or a GEORADIUS variant. Return False to fall back to Python."""
     cdef int first = 2 if request.op == GEOSEARCHSTORE else 1
     cdef Source source
     cdef LongSortedSet large = None
@@ -305,7 +305,7 @@ cdef int answer_near(Engine engine, Search* search, Near* found, int64_t size, O
 
 
 cdef bint locate(Source* source, LongSortedSet large, Argument* member, Place* place) noexcept:
-    """Find the place of a member; False where it has none."""
+    """Find a member's location. Return False if it has none."""
     cdef Row* row
     cdef int there
     if large is not None:
@@ -316,12 +316,12 @@ cdef bint locate(Source* source, LongSortedSet large, Argument* member, Place* p
 
 
 cdef bint read_search(Request* request, Argument* a, int at, Source* source, LongSortedSet large, Search* search) except -1:
-    """Read what is looked for; False for what is wrong, or rare."""
+    """Parse a search's arguments. Return False if they are invalid or rare."""
     cdef int op = request.op, count = request.count
     cdef bint stores = op == GEOSEARCHSTORE, searches = op in (GEOSEARCH, GEOSEARCHSTORE)
     memset(search, 0, sizeof(Search))
     if not searches:
-        # A place or a member, then a radius.
+        # A location or a member, then a radius.
         if op in (GEORADIUS, GEORADIUS_RO):
             if count < 6 or not to_place(&a[at], &search.center):
                 return False
@@ -391,7 +391,7 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
 
 
 cdef int64_t find_near(Search* search, Source* source, LongSortedSet large, Output* found) except -2:
-    """Find the members within the area, in the order that was asked for; return how many they are, -1 where Python must see to it."""
+    """Collect the members in the area, in the requested order. Return their number, or -1 to fall back to Python."""
     cdef Cell[AREA_CELLS_COUNT] cells
     cdef int count = cells_around(search, cells), at, place = 0
     cdef int64_t size = 0
@@ -440,7 +440,7 @@ cdef int by_distance(const void* one, const void* other) noexcept nogil:
 
 
 cdef double distance_within(Search* search, Place place) noexcept nogil:
-    """Return how far a place is from the centre, -1 where it lies outside."""
+    """Return a location's distance from the center, or -1 if it is outside the area."""
     cdef Place one, other
     cdef double away
     if not search.boxed:
@@ -457,7 +457,7 @@ cdef double distance_within(Search* search, Place place) noexcept nogil:
 
 
 cdef int steps_for(double radius, double latitude) noexcept nogil:
-    """Return with how many halvings nine cells hold a circle."""
+    """Return the geohash precision at which 9 cells cover a circle."""
     cdef int steps = -1
     if radius == 0:
         return PLACE_STEPS
@@ -469,7 +469,7 @@ cdef int steps_for(double radius, double latitude) noexcept nogil:
 
 
 cdef inline Cell beside(Cell* cell, int east, int north) noexcept nogil:
-    """Return the cell so many to the east and to the north, around the map where it ends."""
+    """Return the cell at an offset to the east and north, wrapping around the map."""
     cdef int64_t mask = (1 << cell.steps) - 1
     cdef Cell other
     other.east, other.north, other.steps = (cell.east + east) & mask, (cell.north + north) & mask, cell.steps
@@ -477,11 +477,11 @@ cdef inline Cell beside(Cell* cell, int east, int north) noexcept nogil:
 
 
 cdef int cells_around(Search* search, Cell* found) noexcept nogil:
-    """Find cells that hold all of an area; return how many."""
+    """Find cells that cover the search area. Return their number."""
     cdef double high = search.height / 2 if search.boxed else search.radius, wide = search.width / 2 if search.boxed else search.radius
     cdef double longitude = search.center.longitude, latitude = search.center.latitude
     cdef double up = high / EARTH_RADIUS_METERS / DEGREE
-    # Where the area is widest in degrees.
+    # The latitude at which the area spans the most degrees.
     cdef double edge = latitude - up if latitude < 0 else latitude + up
     cdef double aside = wide / EARTH_RADIUS_METERS / cos(edge * DEGREE) / DEGREE
     cdef double west = longitude - aside, south = latitude - up, east = longitude + aside, north = latitude + up

@@ -1,4 +1,4 @@
-# Redis' glob patterns: `hypercache.resp.glob` says what they mean.
+# Redis glob patterns. `hypercache.resp.glob` documents the syntax.
 
 cdef enum:
     PATTERN_MAX_BYTES = 256
@@ -9,7 +9,7 @@ cdef inline bint is_between(char byte, char one, char other) noexcept nogil:
 
 
 cdef size_t step_of(Argument* pattern, size_t at, char byte, bint* taken) noexcept nogil:
-    """Return where the place of a pattern ends that begins at ``at`` and is no star; say whether it takes a byte."""
+    """Match one byte against a pattern element other than a star. Store the result and return the element's end."""
     cdef const char* text = pattern.at
     cdef size_t end = pattern.size
     cdef bint negated, found = False
@@ -39,7 +39,7 @@ cdef size_t step_of(Argument* pattern, size_t at, char byte, bint* taken) noexce
 
 
 cdef bint is_match(Argument* pattern, Argument* text) noexcept nogil:
-    """Say whether a pattern takes the whole of a text. Only what the last star takes is ever tried again."""
+    """Return whether a pattern matches a whole string. Only the last star is ever backtracked."""
     cdef size_t at = 0, place = 0, begin = 0, next
     cdef size_t star = pattern.size + 1
     cdef bint taken = False

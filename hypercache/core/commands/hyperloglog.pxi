@@ -1,4 +1,4 @@
-# Commands on HyperLogLogs, which are strings; `hypercache.resp.commands.types.hll` says how these are made, and makes the same.
+# HyperLogLog commands. `hypercache.resp.commands.types.hll` documents the string format and produces identical values.
 
 cdef enum:
     REGISTERS_COUNT = 1 << 14
@@ -40,7 +40,7 @@ cdef extern from *:
 
 
 cdef bint open_registers(const uint8_t* at, size_t size, uint8_t* registers) noexcept nogil:
-    """Write a byte for each register; False where the string is none of these, or damaged."""
+    """Decode into one byte per register. Return False if the string is not a valid HyperLogLog."""
     cdef const uint8_t* end = at + size
     cdef uint32_t four
     cdef int place = 0, count, number
@@ -78,7 +78,7 @@ cdef bint open_registers(const uint8_t* at, size_t size, uint8_t* registers) noe
 
 
 cdef size_t pack_runs(const uint8_t* registers, uint8_t* at, size_t most) noexcept nogil:
-    """Write registers as runs of equal ones; return how long that is, 0 where it is too long or one of them holds too much."""
+    """Write the sparse encoding. Return its size, or 0 if it is too long or a register is too high for it."""
     cdef int place = 0, count, some
     cdef uint8_t number
     cdef size_t size = 0
@@ -103,7 +103,7 @@ cdef size_t pack_runs(const uint8_t* registers, uint8_t* at, size_t most) noexce
 
 
 cdef void pack_registers(const uint8_t* registers, uint8_t* at) noexcept nogil:
-    """Write registers with 6 bits each."""
+    """Write the dense encoding, 6 bits per register."""
     cdef uint32_t four
     cdef int place
     for place in range(0, REGISTERS_COUNT, 4):
@@ -113,11 +113,11 @@ cdef void pack_registers(const uint8_t* registers, uint8_t* at) noexcept nogil:
 
 
 cdef void tally(const uint8_t* registers, int* counts) noexcept nogil:
-    """Count how many registers hold each number."""
+    """Build the histogram of register values."""
     cdef int[4][64] tables
     cdef int place = 0, number
     memset(tables, 0, sizeof(tables))
-    # Equal ones next to each other would wait for each other in one table.
+    # With one table, equal neighbors would stall on the same counter.
     while place < REGISTERS_COUNT:
         tables[0][registers[place]] += 1
         tables[1][registers[place + 1]] += 1
@@ -129,7 +129,7 @@ cdef void tally(const uint8_t* registers, int* counts) noexcept nogil:
 
 
 cdef bint tally_runs(const uint8_t* at, size_t size, int* counts) noexcept nogil:
-    """Do so for a sparse one without a look at each; False where it is none, or damaged."""
+    """Build the histogram directly from the sparse encoding. Return False if the value is not valid and sparse."""
     cdef const uint8_t* end = at + size
     cdef int place = 0, count, number
     if size < HLL_HEAD_BYTES or memcmp(at, b"HYLL", 4) or at[4] != SPARSE:
@@ -154,7 +154,7 @@ cdef bint tally_runs(const uint8_t* at, size_t size, int* counts) noexcept nogil
 
 
 cdef int64_t estimate(int* counts) noexcept nogil:
-    """Return about how many different texts there were."""
+    """Estimate the cardinality from the histogram."""
     cdef double total = REGISTERS_COUNT, z
     cdef int number
     if counts[0] == REGISTERS_COUNT:
@@ -189,7 +189,7 @@ cdef double tau(double x) noexcept nogil:
 
 
 cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run PFADD, PFCOUNT or PFMERGE; False where Python must, and nothing has changed."""
+    """Run PFADD, PFCOUNT or PFMERGE. Return False, with nothing changed, to fall back to Python."""
     cdef Table table = engine.table
     cdef uint8_t* registers = <uint8_t*>engine.core.scratch
     cdef uint8_t* others = registers + REGISTERS_COUNT
@@ -254,7 +254,7 @@ cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) 
 
 
 cdef size_t write_log(Engine engine, const uint8_t* registers, uint8_t* at, bint dense) except 0:
-    """Write a HyperLogLog, sparse where it may be; return how long it is."""
+    """Encode a HyperLogLog, sparse if possible. Return its size."""
     cdef size_t size = 0, most = max(<Py_ssize_t>HLL_HEAD_BYTES, <Py_ssize_t>engine.core.server.packing.hll_sparse_max_bytes)
     if not dense:
         size = pack_runs(registers, at + HLL_HEAD_BYTES, most - HLL_HEAD_BYTES)

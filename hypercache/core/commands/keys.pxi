@@ -1,4 +1,4 @@
-# Commands on keys, whatever these hold, and on all of them.
+# Generic commands on keys of any type, and on the whole keyspace.
 
 cdef enum:
     LISTED_MAX_COUNT = 1024
@@ -11,7 +11,7 @@ assert DUMP_VERSION == _DUMP_VERSION
 cdef int DUMP_VERSION_MAX = _DUMP_VERSION_MAX
 
 
-# What TYPE answers, by code; those behind these are of plug-ins.
+# TYPE replies by type code. Higher codes belong to plug-ins.
 cdef tuple _NAMES = (b"string", *[type_coded(code).name.encode() for code in range(LIST_CODE, EXPIRING_CODE + 1)])
 
 
@@ -20,7 +20,7 @@ cdef Argument[LISTED_MAX_COUNT] listed
 
 
 cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing but the replies has changed."""
+    """Run a keyspace command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
     if op == SORT or op == SORT_RO:
         return sort_members(engine, op, a, count, out)
@@ -31,7 +31,7 @@ cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out)
     if op in (COPY, RENAME, RENAMENX):
         return put_elsewhere(engine, op, a, count, out)
     if engine.owns != NULL or engine.clustered or engine.table.old:
-        # Others have keys, too; or some are yet to come back.
+        # Other nodes have keys too, or survivors of a flush are not restored yet.
         return False
     if op == DBSIZE:
         add_number(out, c":", engine.table.root.count)
@@ -44,7 +44,7 @@ cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out)
 
 
 cdef bytes type_name(Record* record):
-    """Return what TYPE says of a record."""
+    """Return a record's type name, as TYPE reports it."""
     cdef Py_ssize_t code = 0
     if record.value_size == OBJECT:
         return type_of(value_of(record)).name.encode()
@@ -54,7 +54,7 @@ cdef bytes type_name(Record* record):
 
 
 cdef bint answer_type(Engine engine, Record* record, Output* out) except -1:
-    """Run TYPE on what is no string."""
+    """Run TYPE on a value that is not an inline string."""
     cdef bytes name = type_name(record)
     engine.table.hits += 1
     add(out, b"+", 1)
@@ -64,7 +64,7 @@ cdef bint answer_type(Engine engine, Record* record, Output* out) except -1:
 
 
 cdef bint answer_encoding(Engine engine, Argument* key, Output* out) except -1:
-    """Run ``OBJECT ENCODING key``: each type of `hypercache.values` says what Redis would call it."""
+    """Run ``OBJECT ENCODING key``. The types in `hypercache.values` define the names that Redis would report."""
     cdef Found found
     cdef Packed value
     cdef Argument text
@@ -147,7 +147,7 @@ cdef bint put_elsewhere(Engine engine, int op, Argument* a, int count, Output* o
     return True
 
 
-# All keys
+# The whole keyspace
 
 cdef bint scan(Engine engine, Argument* a, int count, Output* out) except -1:
     """Run ``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``."""
@@ -171,7 +171,7 @@ cdef bint scan(Engine engine, Argument* a, int count, Output* out) except -1:
 cdef bint list_keys(
     Engine engine, uint32_t slot, int64_t wanted, Argument* pattern, bint says_where, Output* out, bytes kind=None
 ) except -1:
-    """Answer the keys that match, of one type or any, among those of whole slots, from one on: so many are looked at, or more."""
+    """Reply with the keys that match a pattern and an optional type. Scans whole slots until `wanted` keys have been examined."""
     cdef Table table = engine.table
     cdef Position position
     cdef Node* leaf
@@ -216,7 +216,7 @@ cdef bint list_keys(
 
 
 cdef inline int answer_digits(int64_t number, Output* out) except -1:
-    """Answer a number as a string."""
+    """Reply with a number as a bulk string."""
     cdef char[NUMBER_MAX_BYTES] digits
     return add_bulk(out, digits, number_text(number, digits))
 
@@ -224,7 +224,7 @@ cdef inline int answer_digits(int64_t number, Output* out) except -1:
 # DUMP and RESTORE
 
 cdef inline int add_length(Output* out, size_t size) except -1:
-    """Write a length as Redis' files have it; it is below 2 ** 32."""
+    """Append an RDB-encoded length below 2 ** 32."""
     cdef uint8_t[5] text
     if size < 1 << 6:
         text[0] = <uint8_t>size
@@ -237,7 +237,7 @@ cdef inline int add_length(Output* out, size_t size) except -1:
 
 
 cdef bint dump_value(Engine engine, Argument* a, Output* out) except -1:
-    """Run ``DUMP key`` on a string, or a small value."""
+    """Run ``DUMP key`` on a string or a packed collection."""
     cdef Found found
     cdef Packed value
     cdef Argument text
@@ -258,7 +258,7 @@ cdef bint dump_value(Engine engine, Argument* a, Output* out) except -1:
         code = value_at(found.record)[0]
         if not LIST_CODE <= code <= HASH_CODE or not open_record(found.record, code, &value):
             return False
-        # Their codes in Redis' files are these, but for sorted sets.
+        # The RDB type codes equal ours, except for sorted sets.
         add(&dumped, &DUMP_CODES[code - 1], 1)
         add_length(&dumped, value.count // (2 if code >= ZSET_CODE else 1))
         while value.count:
@@ -293,7 +293,7 @@ cdef bint restore_text(Engine engine, Argument* a, int count, Output* out) excep
     memcpy(&checksum, end + 2, CHECKSUM_BYTES)
     if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(at, a[3].size - CHECKSUM_BYTES) != checksum:
         return False
-    # As `add_length` writes it; or the string is a number, in one, two or four bytes.
+    # A length as `add_length` writes it, or an integer-encoded string of 1, 2 or 4 bytes.
     head = 2 if at[1] < 0x40 or at[1] >= 0xC0 else 3 if at[1] < 0x80 else 6
     if at[1] > 0xC2 or 0x80 < at[1] < 0xC0 or end - at < head:
         return False

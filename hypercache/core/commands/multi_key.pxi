@@ -1,7 +1,7 @@
-# Commands on several keys: each is looked up by itself, and all are looked at before any changes.
+# Helpers and dispatch for multi-key commands. All keys are looked up and checked before any of them changes.
 
 cdef struct Found:
-    # A key, and what lies under it.
+    # The result of a key lookup.
     Argument* key
     uint32_t slot
     uint64_t hashed
@@ -10,7 +10,7 @@ cdef struct Found:
 
 
 cdef bint look(Engine engine, Argument* key, Found* found) except -1:
-    """Find what lies under a key; False where it has expired, which Python sees to."""
+    """Look up a key. Return False if it has expired, which Python handles."""
     found.key = key
     found.slot, found.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
     found.record = engine.table.find_in(found.slot, found.hashed, key.at, key.size)
@@ -25,7 +25,7 @@ cdef inline void count_read(Engine engine, Found* found) noexcept:
 
 
 cdef int put_back(Engine engine, Found* found, Making* made, int code) except -1:
-    """Put a value under a key, with the deadline that was found; an empty one is none: the key goes."""
+    """Store a packed value with the deadline in `found`, or delete the key if the value is empty."""
     cdef Argument text
     if made.count:
         finish(made, code, &text)
@@ -36,14 +36,14 @@ cdef int put_back(Engine engine, Found* found, Making* made, int code) except -1
 
 
 cdef inline int number_at(int op) noexcept nogil:
-    """Return where a command says how many keys follow; 0 where it does not."""
+    """Return the index of a command's numkeys argument, or 0 if it has none."""
     if key_layout(op) == KEYS_NUMKEYS:
         return 1
     return 2 if key_layout(op) in (KEYS_DESTINATION_NUMKEYS, KEYS_TIMEOUT_NUMKEYS) else 0
 
 
 cdef bint share_own_slot(Engine engine, Request* request, Argument* a) noexcept:
-    """Say whether all keys of a command that names several are in one slot, whose commands run here."""
+    """Return whether all keys of a command are in one slot that this node serves."""
     cdef int op = request.op, number = number_at(request.op), at = engine.core.keys_at[op][0], last = engine.core.keys_at[op][1]
     cdef int step = engine.core.keys_at[op][2]
     cdef int64_t count = 0
@@ -67,7 +67,7 @@ cdef bint share_own_slot(Engine engine, Request* request, Argument* a) noexcept:
 
 
 cdef bint run_on_several(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing has changed."""
+    """Run a multi-key command. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
     cdef size_t replies = out.size
     cdef bint done

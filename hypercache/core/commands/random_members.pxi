@@ -1,11 +1,12 @@
-# Members by chance. The luck is Python's, drawn as `random.Random` draws it: so both engines find the same.
+# Random member selection and SCAN on packed collections. Uses Python's RNG exactly as `random.Random` does, so both engines return
+# the same members.
 
 cdef enum:
     DRAWN_MAX_COUNT = 1 << 16
 
 
 cdef int any_place(object rng, int count) except -1:
-    """Return a number below ``count``, as `Random.choice` does."""
+    """Return a random index below ``count``, as `Random.choice` does."""
     cdef int bits = 0, left = count, place = count
     while left:
         bits += 1
@@ -17,7 +18,7 @@ cdef int any_place(object rng, int count) except -1:
 
 
 cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pattern) noexcept:
-    """Read ``[MATCH pattern] [COUNT count]`` behind a cursor; the pattern is NULL for any. False where that is for Python."""
+    """Parse ``[MATCH pattern] [COUNT count]`` after a cursor; a NULL pattern matches all. Return False to fall back to Python."""
     cdef int at
     pattern.at, pattern.size = NULL, 0
     if not request.count & 1:
@@ -35,7 +36,7 @@ cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pat
 
 
 cdef bint answer_scan(Request* request, Argument* a, Packed* value, int step, Output* out) except -1:
-    """Run ``… key 0 [MATCH pattern] [COUNT count]``: what is small is answered whole. Between two members are ``step - 1`` texts."""
+    """Run ``… key 0 [MATCH pattern] [COUNT count]``, returning the whole collection. Each member takes `step` items."""
     cdef int64_t number = 1
     cdef Argument pattern
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
@@ -60,10 +61,7 @@ cdef bint answer_scan(Request* request, Argument* a, Packed* value, int step, Ou
 
 
 cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value, int step, Output* out) except -1:
-    """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``.
-
-    Between two texts to be drawn from are ``step - 1`` others.
-    """
+    """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``. Each member takes `step` items."""
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
     cdef int64_t wanted = 0
     cdef int count = 0, place
@@ -97,9 +95,9 @@ cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value
 
 
 cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, Making* made, Output* out) except -1:
-    """Run ``SPOP key [count]``: make the value that is left."""
+    """Run ``SPOP key [count]`` and build the remaining set."""
     cdef Argument[MEMBERS_MAX_COUNT] members
-    # What is left, in its order, and where each member is in it.
+    # The remaining members in order, and each member's index in that order.
     cdef int[MEMBERS_MAX_COUNT] rows
     cdef int[MEMBERS_MAX_COUNT] places
     cdef int64_t wanted = 1, number
@@ -113,8 +111,8 @@ cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, M
         rows[count] = places[count] = count
         count += 1
     if (0 < words < count and words <= wanted) or (wanted >= count and not may_remove(engine)):
-        # Integers alone may be left, and it would not say so of itself as a new set does; or nothing, and others must remember
-        # that.
+        # Either only integers may remain, and a packed set cannot record that it is not an intset; or the key is deleted and needs
+        # a tombstone.
         return NOT_HERE
     rng = engine.core.server.rng
     if request.count == 2:
@@ -126,7 +124,7 @@ cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, M
     for place in chosen:
         if request.count == 3:
             add_bulk(out, members[place].at, members[place].size)
-        # The last one takes its place.
+        # The last member takes its position.
         count -= 1
         rows[places[place]] = rows[count]
         places[rows[count]] = places[place]

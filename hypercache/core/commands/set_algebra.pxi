@@ -1,4 +1,4 @@
-# Commands on several small sets.
+# Union, intersection, difference and SMOVE on packed sets.
 
 cdef enum:
     SETS_MAX_COUNT = 8
@@ -8,7 +8,7 @@ assert SETS_MAX_COUNT * COMPACT_MAX_COUNT <= GATHERED_MAX_COUNT
 
 
 cdef struct Gathered:
-    # Members, each once, in the order in which they came; by their hashes, 1 more than which one it is.
+    # A temporary hash set: distinct members in insertion order, and buckets that hold a member's index + 1.
     Argument[GATHERED_MAX_COUNT] members
     uint16_t[2 * GATHERED_MAX_COUNT] places
     uint32_t mask
@@ -20,14 +20,14 @@ cdef struct Numbered:
     Argument text
 
 
-# One command at a time uses them.
+# Scratch space, used by one command at a time.
 cdef Gathered gathered
 cdef Argument[GATHERED_MAX_COUNT] chosen_members
 cdef Numbered[GATHERED_MAX_COUNT] numbered
 
 
 cdef inline uint32_t place_in_gathered(Argument* member) noexcept nogil:
-    """Return where a member is noted, or would be."""
+    """Return a member's bucket, or the empty bucket where it would be inserted."""
     cdef uint32_t at = <uint32_t>hash_of(member.at, member.size) & gathered.mask
     while gathered.places[at] and not is_same(&gathered.members[gathered.places[at] - 1], member):
         at = at + 1 & gathered.mask
@@ -35,7 +35,7 @@ cdef inline uint32_t place_in_gathered(Argument* member) noexcept nogil:
 
 
 cdef void gather(Packed* values, int count) noexcept nogil:
-    """Gather the members of some sets."""
+    """Fill the temporary set with the members of some sets."""
     cdef Packed left
     cdef uint32_t size = 16, total = 0, place
     cdef int at
@@ -56,7 +56,7 @@ cdef void gather(Packed* values, int count) noexcept nogil:
 
 
 cdef int strain(int count, bint wanted) noexcept nogil:
-    """Keep of the chosen members those that are, or are not, among the gathered; return how many that are."""
+    """Keep the chosen members that are (`wanted`) or are not in the temporary set. Return their number."""
     cdef int at, kept = 0
     for at in range(count):
         if (gathered.places[place_in_gathered(&chosen_members[at])] != 0) == wanted:
@@ -71,7 +71,7 @@ cdef int by_number(const void* one, const void* other) noexcept nogil:
 
 
 cdef bint sort_integers(Engine engine, Argument* members, int count) except -1:
-    """Put members in the order in which Redis tells them, where it keeps them as sorted integers."""
+    """Sort members numerically if Redis would store them as an intset. Return whether it would."""
     cdef int at
     for at in range(count):
         if not to_int64(members[at].at, members[at].size, &numbered[at].number):
@@ -86,7 +86,7 @@ cdef bint sort_integers(Engine engine, Argument* members, int count) except -1:
 
 
 cdef int answer_members(Engine engine, Argument* members, int count, Output* out) except -1:
-    """Answer a set."""
+    """Reply with a set."""
     cdef int at
     sort_integers(engine, members, count)
     add_number(out, c"~" if engine.resp3 else c"*", count)
@@ -96,7 +96,7 @@ cdef int answer_members(Engine engine, Argument* members, int count, Output* out
 
 
 cdef int answer_set(Engine engine, Packed* value, Output* out) except -1:
-    """Answer a set of integers, which Redis keeps sorted."""
+    """Reply with a set of integers, which Redis keeps sorted."""
     cdef int count = 0
     while value.count:
         next_text(value, &chosen_members[count])
@@ -105,7 +105,7 @@ cdef int answer_set(Engine engine, Packed* value, Output* out) except -1:
 
 
 cdef int combine(Engine engine, int op, Packed* values, int count, Argument** members) except -1:
-    """Return how many members sets have together, in common, or the first by itself, and which these are."""
+    """Compute a union, intersection or difference. Point `members` to the result and return its size."""
     cdef Packed left
     cdef int at, first = 0, found = 0
     members[0] = chosen_members
@@ -134,7 +134,7 @@ cdef int combine(Engine engine, int op, Packed* values, int count, Argument** me
 
 
 cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command on several sets; False where Python must, and nothing but the replies has changed."""
+    """Run a command on several sets. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count, first = 1, at
     cdef int64_t most = 0, keys
     cdef Found[SETS_MAX_COUNT] found
@@ -190,7 +190,7 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out)
     for at in range(<int>keys):
         count_read(engine, &found[at])
     if op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE):
-        # Whatever was there, its deadline goes, too.
+        # Overwriting the destination also clears its TTL.
         target.deadline = 0
         put_back(engine, &target, &made, SET_CODE)
     return True
@@ -224,8 +224,8 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, Output* out)
         take_from_set(&rest, &left, &found)
         view(&rest, &left)
         if not may_remove(engine) if not rest.count else any_word(&value) and not any_word(&left):
-            # Others must remember that it was deleted; or integers alone are left, and it does not say so of itself as a new set
-            # would.
+            # Either the source is deleted and needs a tombstone; or only integers remain, and a packed set cannot record that it is
+            # not an intset.
             return False
         if target.record == NULL:
             begin_empty(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES)

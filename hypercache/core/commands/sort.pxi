@@ -1,26 +1,26 @@
-# SORT of small collections; `hypercache.resp.commands.keys.sort` has the same in Python, and does what is rare.
+# SORT on packed collections. `hypercache.resp.commands.keys.sort` is the Python equivalent and handles the rare cases.
 
 cdef enum:
     GOTTEN_MAX_COUNT = 8
     NAMED_KEY_MAX_BYTES = 512
 
 cdef struct Sorting:
-    # NULL for no pattern, and for no key to be stored under.
+    # NULL if there is no BY pattern or no STORE key.
     Argument* by
     Argument* target
     Argument* gets[GOTTEN_MAX_COUNT]
     int gets_count
     int64_t first, most
     bint descending, alpha
-    # Of the keys that patterns have led to: they count once nothing is left to Python.
+    # Lookups made through patterns. They are added to the statistics only if the command does not fall back.
     int64_t hits, misses
 
 cdef struct Weighed:
     Argument text
-    # What it is sorted by; the place of a text is NULL where there is none.
+    # The sort key. The weight's pointer is NULL if it is missing.
     double score
     Argument weight
-    # Of equal ones that comes first whose number is lower.
+    # Breaks ties: the lower number comes first.
     int number
 
 cdef Weighed[2 * MEMBERS_MAX_COUNT] weighed
@@ -49,7 +49,7 @@ cdef int by_score_and_text(const void* one, const void* other) noexcept nogil:
 
 
 cdef bint read_sorting(Argument* a, int count, bint may_store, Sorting* sorting) noexcept nogil:
-    """Read ``[BY pattern] [LIMIT first count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE key]``; False where that is for Python."""
+    """Parse ``[BY pattern] [LIMIT first count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE key]``. Return False to fall back."""
     cdef int at = 2
     memset(sorting, 0, sizeof(Sorting))
     sorting.most = -1
@@ -80,7 +80,7 @@ cdef bint read_sorting(Argument* a, int count, bint may_store, Sorting* sorting)
 
 
 cdef bint find_by_pattern(Engine engine, Sorting* sorting, Argument* pattern, Argument* member, Argument* text) except -1:
-    """Find the string, or the field of a hash, that a pattern names for a member, NULL for none; False where that is for Python."""
+    """Look up the string or hash field that a pattern gives for a member; NULL if missing. Return False to fall back to Python."""
     cdef const char* star = <const char*>memchr(pattern.at, c"*", pattern.size)
     cdef char[NAMED_KEY_MAX_BYTES] name
     cdef size_t before, end
@@ -122,12 +122,12 @@ cdef bint find_by_pattern(Engine engine, Sorting* sorting, Argument* pattern, Ar
 
 
 cdef int weigh_members(Engine engine, Sorting* sorting, Record* record) except -2:
-    """Put the members of a record into `weighed`, in ascending order; return how many they are, -1 where that is for Python."""
+    """Load a record's members into `sort_items` in ascending order. Return their number, or -1 to fall back to Python."""
     cdef int code = value_at(record)[0] if record.value_size & PACKED and record.value_size != OBJECT else 0, count = 0
     cdef bint sorts = sorting.by == NULL or memchr(sorting.by.at, c"*", sorting.by.size) != NULL
     cdef Packed value
     cdef Weighed* each
-    # Where the order of a set counts, it depends on what is in it.
+    # The result would depend on the set's iteration order, which depends on its encoding.
     if code == SET_CODE and sorting.by != NULL and (sorting.alpha or not sorts):
         return -1
     if not LIST_CODE <= code <= ZSET_CODE or not open_record(record, code, &value):
@@ -151,7 +151,7 @@ cdef int weigh_members(Engine engine, Sorting* sorting, Record* record) except -
 
 
 cdef bint sort_members(Engine engine, int op, Argument* a, int count, Output* out) except -1:
-    """Run SORT or SORT_RO; False where Python must, and nothing but the replies has changed."""
+    """Run SORT or SORT_RO. Return False to fall back to Python; only `out` may have changed."""
     cdef Sorting sorting
     cdef Found found, target
     cdef Making made
@@ -162,7 +162,7 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, Output* ou
     if not read_sorting(a, count, op == SORT, &sorting) or not look(engine, &a[1], &found) or found.record == NULL:
         return False
     if (sorting.by != NULL or sorting.gets_count) and (engine.owns != NULL or engine.clustered or engine.scripted):
-        # Patterns may lead to keys of other nodes.
+        # Patterns may refer to keys on other nodes.
         return False
     members = weigh_members(engine, &sorting, found.record)
     if members < 0:

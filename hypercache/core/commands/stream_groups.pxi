@@ -1,7 +1,7 @@
-# Consumers of streams, and what is pending there, as `hypercache.resp.commands.streams.groups` has them.
+# Stream consumer groups and pending entries. `hypercache.resp.commands.streams.groups` is the Python equivalent.
 
 cdef bint settle_entry(object group, tuple entry) except -1:
-    """Do what `Group.settle` does."""
+    """Remove an entry from the pending lists of a group and its consumer. Return whether it was pending."""
     pending = (<dict>group.pending).get(entry)
     if pending is None:
         return False
@@ -11,7 +11,7 @@ cdef bint settle_entry(object group, tuple entry) except -1:
 
 
 cdef int put_pending(object deliveries, tuple entry, object pending) except -1:
-    """Do what `Deliveries.put` does."""
+    """Add an entry to a pending list, as `Deliveries.put` does."""
     cdef list order = deliveries.order
     if entry in <dict>deliveries or (order and not entry > order[len(order) - 1]):
         deliveries.put(entry, pending)
@@ -22,7 +22,7 @@ cdef int put_pending(object deliveries, tuple entry, object pending) except -1:
 
 
 cdef int deliver(object value, object group, bytes name, list found, int64_t now) except -1:
-    """Have entries be pending at a consumer."""
+    """Mark entries as pending for a consumer."""
     cdef tuple entry
     cdef bint sure = value.deleted_id == ZERO and group.entries_read != UNKNOWN
     consumer = (<dict>group.consumers).get(name)
@@ -45,13 +45,13 @@ cdef int deliver(object value, object group, bytes name, list found, int64_t now
 
 
 cdef tuple row_of(object value, tuple entry):
-    """Do what `Stream.get` does."""
+    """Return an entry's fields and values, or None, as `Stream.get` does."""
     cdef Py_ssize_t number, at
     return (<list>value.nodes[number].rows)[at] if find_entry(value, entry, &number, &at) else None
 
 
 cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
-    """Run XPENDING, XCLAIM or XAUTOCLAIM; False where Python must, and nothing has changed."""
+    """Run XPENDING, XCLAIM or XAUTOCLAIM. Return False, with nothing changed, to fall back to Python."""
     cdef size_t replies = out.size
     cdef bint done
     group = (<dict>value.groups).get(text_of(&a[2])) if request.count > 2 else None
@@ -122,7 +122,7 @@ cdef bint list_pending(Engine engine, Request* request, Argument* a, object grou
 
 
 cdef int take_over(object group, tuple entry, object pending, bytes name, int64_t now, bint counts) except -1:
-    """Have an entry be pending at another consumer, or anew at the same."""
+    """Transfer a pending entry to a consumer, or renew it if that consumer already has it."""
     count = pending.count + counts
     consumer = group.consumer(name, now)
     if pending.consumer == name:
@@ -210,7 +210,7 @@ cdef int answer_ids(list ids, Output* out) except -1:
 cdef bint read_again(
     Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t most, Output* out
 ) except -1:
-    """Answer what a consumer has had and not acknowledged: XREADGROUP with an id."""
+    """Run XREADGROUP with an id: redeliver a consumer's unacknowledged entries."""
     cdef int64_t now = engine.table.now
     cdef list found = [], by = None
     after = read_id(key + 1)
@@ -234,7 +234,7 @@ cdef bint read_again(
     for entry in found:
         row = row_of(value, entry)
         if row is None:
-            # It was deleted meanwhile.
+            # The entry has been deleted since.
             add(out, b"*2\r\n", 4)
             add_id(out, entry)
             if engine.resp3:

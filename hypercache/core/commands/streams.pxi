@@ -1,4 +1,4 @@
-# Commands on streams, which are objects of Python's; what is usual of them costs little here.
+# Stream commands. Streams are Python objects; this file accelerates the common operations on them.
 
 cdef enum:
     ID_MAX_BYTES = 2 * NUMBER_MAX_BYTES
@@ -9,7 +9,7 @@ cdef int64_t DELIVERY_BYTES = PENDING_BYTES
 
 
 cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
-    """Run a command; False where Python must, and nothing has changed."""
+    """Run a stream command. Return False, with nothing changed, to fall back to Python."""
     if request.op == XADD:
         return not engine.table.copies and append_entry(engine, request, a, record, value, out)
     if request.op in (XDEL, XACK, XTRIM):
@@ -37,7 +37,7 @@ cdef int add_id(Output* out, tuple entry) except -1:
 
 
 cdef inline int unsigned_text(uint64_t number, char* text) noexcept nogil:
-    """Write a number that may have 64 bits; return how long it is."""
+    """Write an unsigned 64-bit number in decimal and return its length."""
     cdef int size = 0
     if number > <uint64_t>INT64_MOST:
         size = number_text(<int64_t>(number // 10), text)
@@ -47,7 +47,7 @@ cdef inline int unsigned_text(uint64_t number, char* text) noexcept nogil:
 
 
 cdef int64_t stream_weight(object value) except -1:
-    """Return what `Stream.size` is."""
+    """Compute `Stream.size`."""
     cdef int64_t size = <int64_t>value._bytes + STREAM_BYTES
     for group in (<dict>value.groups).values():
         size += len(<dict>group.pending) * DELIVERY_BYTES
@@ -55,7 +55,7 @@ cdef int64_t stream_weight(object value) except -1:
 
 
 cdef int add_row(object value, tuple entry, tuple row, object packing) except -1:
-    """Do what `Stream.add` does."""
+    """Append an entry, as `Stream.add` does."""
     cdef list nodes = value.nodes
     cdef int64_t packed = 0, most = packing.stream_node_max_entries, most_bytes = packing.stream_node_max_bytes
     cdef object node = nodes[len(nodes) - 1] if nodes else None
@@ -76,14 +76,14 @@ cdef int add_row(object value, tuple entry, tuple row, object packing) except -1
 
 
 cdef struct Trim:
-    # How many entries may stay, -1 for all; the lowest id that may, NULL for any; whether whole nodes alone go.
+    # The maximum length (-1: none), the minimum id (NULL: none), and whether only whole nodes are removed.
     int64_t most
     Argument* lowest
     bint inexact
 
 
 cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
-    """Read ``MAXLEN|MINID [=|~] threshold``, if that stands there; return the place behind it, -1 where that is for Python."""
+    """Parse an optional ``MAXLEN|MINID [=|~] threshold``. Return the next argument's index, or -1 to fall back to Python."""
     cdef bint by_id = at + 1 < count and is_word(&a[at], b"MINID", 5)
     trim.most, trim.lowest, trim.inexact = -1, NULL, False
     if not by_id and not (at + 1 < count and is_word(&a[at], b"MAXLEN", 6)):
@@ -99,7 +99,7 @@ cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
 
 
 cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
-    """Do what `hypercache.resp.commands.streams.entries.Trim.apply` does; most often nothing goes, which is seen here."""
+    """Trim as `hypercache.resp.commands.streams.entries.Trim.apply` does, with a fast path for when nothing is removed."""
     cdef int64_t limit = 0
     cdef list ids
     if (trim.most < 0 and trim.lowest == NULL) or not value.nodes:
@@ -116,7 +116,7 @@ cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
 
 
 cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
-    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on a stream that is there."""
+    """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on an existing stream."""
     cdef Table table = engine.table
     cdef int count = request.count, at, place
     cdef Trim trim
@@ -143,7 +143,7 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
     table.hits += 1
     command = None
     if table.dirty is not None:
-        # With the id that it has got.
+        # Replicate with the assigned id.
         command = [b"xadd", text_of(&a[1]), b"%d-%d" % entry, *row]
         if trimmed:
             command[2:2] = [b"maxlen", b"%d" % len(value)]
@@ -153,7 +153,7 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
 
 
 cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* at) except -1:
-    """Find the node in which an entry is, and its place there; False where there is none."""
+    """Find an entry's node and its index in that node. Return False if it is absent."""
     cdef list nodes = value.nodes, ids
     cdef Py_ssize_t low = 0, high = len(nodes), middle
     while low < high:
@@ -170,7 +170,7 @@ cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* 
 
 
 cdef bint delete_entry(object value, tuple entry) except -1:
-    """Do what `Stream.delete` does."""
+    """Delete an entry, as `Stream.delete` does."""
     cdef Py_ssize_t number, at
     cdef int64_t taken
     if not find_entry(value, entry, &number, &at):
@@ -230,7 +230,7 @@ cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, 
 
 
 cdef bint names_one_stream(Request* request, Argument* a) noexcept nogil:
-    """Say whether one stream is read alone: then its key is the last but one of the arguments."""
+    """Return whether a command reads exactly one stream. Its key is then the second to last argument."""
     return request.count >= 4 and is_word(&a[request.count - 3], b"STREAMS", 7)
 
 
@@ -306,7 +306,7 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out)
 
 
 cdef object read_id(Argument* text):
-    """Read an id, or milliseconds alone; None where that is for Python."""
+    """Parse a full id or just milliseconds. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0
     if to_int64(text.at, text.size, &milliseconds) and milliseconds >= 0:
         return milliseconds, 0
@@ -314,7 +314,7 @@ cdef object read_id(Argument* text):
 
 
 cdef list rows_behind(object value, tuple after, int64_t most):
-    """Return the entries behind an id, so many at most; 0 for all."""
+    """Return the entries after an id, up to a maximum (0: no limit)."""
     cdef list nodes = value.nodes, ids, found = []
     cdef Py_ssize_t low = 0, high = len(nodes), middle, at
     if not nodes or not (<list>nodes[high - 1].ids)[len(<list>nodes[high - 1].ids) - 1] > after:
@@ -351,7 +351,7 @@ cdef int answer_row(tuple entry, tuple row, Output* out) except -1:
 
 
 cdef bint answer_entries(Request* request, Argument* a, object value, Output* out) except -1:
-    """Run ``XRANGE key first last [COUNT count]``, or XREVRANGE, with ``-``, ``+`` and whole ids."""
+    """Run ``XRANGE key first last [COUNT count]`` or XREVRANGE, with ``-``, ``+`` or full ids."""
     cdef int count = request.count
     cdef int64_t most = 0
     cdef bint reverse = request.op == XREVRANGE
@@ -367,7 +367,7 @@ cdef bint answer_entries(Request* request, Argument* a, object value, Output* ou
 
 
 cdef object id_in(Argument* text):
-    """Read an id; None where that is for Python."""
+    """Parse a full id, ``-`` or ``+``. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0, number = 0
     cdef const char* dash
     if text.size == 1 and text.at[0] in (c"-", c"+"):

@@ -1,4 +1,4 @@
-# Commands on strings, and on keys whatever is under them.
+# String commands, and the expiry and multi-key commands that work on any type.
 
 
 cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out) except -1:
@@ -59,7 +59,7 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out)
 
 
 cdef bint change_string(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command that gives one key another value."""
+    """Run a command that changes one key's string value."""
     cdef int op = request.op, count = request.count, size
     cdef Record* record
     cdef int64_t number = 0, by = 1, deadline
@@ -140,7 +140,7 @@ cdef bint append_string(Engine engine, Request* request, Argument* a, Record* re
 
 
 cdef bint may_expire(Record* record, Argument* condition, int64_t deadline) noexcept:
-    """Say whether a key may get a deadline under NX, XX, GT or LT; one without any lasts longest."""
+    """Return whether NX, XX, GT or LT allows a new deadline. No deadline counts as infinite."""
     cdef int64_t held = deadline_of(record) if record.key_size & EXPIRES else 0
     if is_word(condition, b"NX", 2):
         return not held
@@ -152,12 +152,12 @@ cdef bint may_expire(Record* record, Argument* condition, int64_t deadline) noex
 
 
 cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command that deletes a key, or changes when it expires."""
+    """Run a command that deletes a key or changes its expiry."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, deadline = 0
     cdef Record* record
-    # Others must hear of it: what did it follow?
+    # A journaled deadline change must name the version that it follows, which Python does.
     if table.dirty is not None:
         return False
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
@@ -207,7 +207,7 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
 
 
 cdef bint has_repeats(Argument* a, int first, int count) except -1:
-    """Say whether an argument from ``first`` on occurs twice."""
+    """Return whether any argument from ``first`` on occurs twice."""
     cdef int at
     cdef set distinct = set()
     for at in range(first, count):
@@ -228,7 +228,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
         return False
     if op in (DEL, UNLINK) and table.dirty is not None and not table.alone:
         return False
-    # All are looked at before any changes: one that the other engine must see to leaves them all to it.
+    # Check all keys before changing any: if one needs Python, the whole command falls back.
     while op != MSET and first < count:
         some = engine.prepare_keys(request, first, step, keys)
         for at in range(some):
@@ -321,7 +321,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, Output*
 
 
 cdef bint deadline_in(Engine engine, Argument* unit, Argument* amount, int64_t* deadline) noexcept:
-    """Read an option such as ``EX 10``; False where it is none that is right."""
+    """Parse an option such as ``EX 10``. Return False if it is invalid."""
     cdef int64_t number = 0
     if not to_int64(amount.at, amount.size, &number) or not 0 < number < SECONDS_MOST:
         return False

@@ -1,7 +1,7 @@
-# Subcommands, and commands on the connection. They are found by their whole names, as the table has them, and have no op of their own.
+# Subcommands and connection commands. They have no fixed opcode and are identified by their full name in the command table.
 
 cdef enum:
-    # 0 is for all others.
+    # 0 stands for any other command.
     ECHO = 1
     SELECT
     CLIENT_ID
@@ -32,7 +32,7 @@ cdef tuple PART_NAMES = (
 
 
 cdef bint run_part(Engine engine, int part, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing has changed."""
+    """Run a subcommand. Return False, with nothing changed, to fall back to Python."""
     if not engine.core.least[request.op] <= request.count <= engine.core.most[request.op]:
         return False
     if part == ECHO:
@@ -64,7 +64,7 @@ cdef int tell_time(int64_t microseconds, Output* out) except -1:
 
 
 cdef bint select_store(Engine engine, Argument* number, Output* out) except -1:
-    """Run SELECT with the number of a store that has no name of its own."""
+    """Run SELECT for a numbered store that has no name of its own."""
     cdef int64_t index = 0
     if engine.core.server.stores_by_number or not to_int64(number.at, number.size, &index) or index < 0:
         return False
@@ -79,7 +79,7 @@ cdef bint select_store(Engine engine, Argument* number, Output* out) except -1:
 
 
 cdef bint exchange_stores(Engine engine, Argument* a, Output* out) except -1:
-    """Run SWAPDB where nothing but the tables decides about either store, and no other node has keys."""
+    """Run SWAPDB if both stores are accessed directly through their tables and no other node has keys."""
     cdef int64_t first = 0, second = 0
     keyspace, waiting = engine.session.keyspace, engine.core.server.waiting
     if engine.clustered or (engine.router is not None and not keyspace.alone):
@@ -113,10 +113,10 @@ cdef bint describe_value(Engine engine, int part, Argument* key, Output* out) ex
     elif part == OBJECT_IDLETIME:
         answer = table.idle(found.record) * TICK_MILLISECONDS // 1000
     elif engine.core.keyspace.maxmemory:
-        # Then it depends on the policy.
+        # The result then depends on the eviction policy.
         return False
     elif is_text(found.record) and found.record.value_size <= 4 and to_int64(value_at(found.record), found.record.value_size, &number):
-        # Redis has small numbers once for all keys.
+        # Redis shares the objects of small integers.
         answer = 0x7FFFFFFF if number >= 0 else 1
     table.hits += 1
     add_number(out, c":", answer)
@@ -124,7 +124,7 @@ cdef bint describe_value(Engine engine, int part, Argument* key, Output* out) ex
 
 
 cdef object stream_under(Engine engine, Request* request, Record** record):
-    """Return the stream under a subcommand's key; None where that is for Python."""
+    """Return the stream at a subcommand's key, or None to fall back to Python."""
     cdef Request one = request[0]
     one.first += 1
     if not engine.find(&one, record) or record[0] == NULL or record[0].value_size != OBJECT:
@@ -140,12 +140,12 @@ cdef inline int add_fact(const char* name, Output* out) except -1:
 
 
 cdef inline int add_facts(Engine engine, int count, Output* out) except -1:
-    """Begin to answer so many facts, each behind its name."""
+    """Append the header of a map with `count` entries."""
     return add_number(out, c"%" if engine.resp3 else c"*", count if engine.resp3 else 2 * count)
 
 
 cdef int add_count(Engine engine, object number, Output* out) except -1:
-    """Answer how many entries there were, which may be more than 63 bits can say; nil where nobody knows."""
+    """Reply with an entry count, which may exceed 63 bits, or nil if it is unknown."""
     cdef bytes text
     if number is None:
         return engine.answer_nil(out)
@@ -205,7 +205,7 @@ cdef int tell_entries(Engine engine, object value, Output* out) except -1:
     add_facts(engine, 10, out)
     add_fact(b"length", out)
     add_number(out, c":", len(value))
-    # Redis' tree has a leaf for each node, and one root above several.
+    # Redis' radix tree has one leaf per stream node, plus a root.
     add_fact(b"radix-tree-keys", out)
     add_number(out, c":", count)
     add_fact(b"radix-tree-nodes", out)

@@ -1,4 +1,4 @@
-# Commands on several small sorted sets: what is made of them, stored or not, and the first of them that has something.
+# Commands on several packed sorted sets: union, intersection and difference, their STORE variants, and multi-key pops.
 
 cdef enum:
     SCORED_MAX_COUNT = 8
@@ -11,7 +11,7 @@ cdef struct Source:
 
 
 cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing has changed."""
+    """Run a command on several sorted sets. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
     if engine.core.grows[op] and not engine.has_room():
         return False
@@ -25,7 +25,7 @@ cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Outpu
 
 
 cdef bint open_source(Engine engine, Request* request, int place, Source* source) except -1:
-    """Find a key's members, those of a plain set with the score 1; False where that is for Python."""
+    """Load a key's members; those of a set get the score 1. Return False to fall back to Python."""
     cdef Argument* key = &engine.reader.arguments[request.first + place]
     cdef Packed value
     source.key = request[0]
@@ -50,13 +50,13 @@ cdef bint open_source(Engine engine, Request* request, int place, Source* source
 
 
 cdef inline void use_source(Engine engine, Source* source) noexcept:
-    """Count it as used: what follows may free it."""
+    """Record the access now, because a later store may free the record."""
     if source.record != NULL:
         engine.table.count_use(source.record)
 
 
 cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD, or one that stores."""
+    """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD or a STORE variant."""
     cdef int op = request.op, count = request.count, at, size = 0, place
     cdef bint stores = key_layout(op) == KEYS_DESTINATION_NUMKEYS, with_scores = False
     cdef int first = 2 if stores else 1
@@ -81,7 +81,7 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* o
     for at in range(<int>number):
         if not open_source(engine, request, first + 1 + at, &sources[at]):
             return False
-        # Those with fewer members come first, which decides how scores are rounded.
+        # Order the sources by size, as Redis does: the order affects how scores are rounded.
         place = at
         while place and op not in (ZDIFF, ZDIFFSTORE) and order[place - 1].count > sources[at].count:
             order[place] = order[place - 1]
@@ -111,13 +111,13 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* o
 
 
 cdef inline double sum_of(double a, double b) noexcept nogil:
-    """Return the sum of two scores, 0 of an infinite one and its opposite."""
+    """Add two scores. Opposite infinities give 0."""
     cdef double total = a + b
     return 0 if total != total else total
 
 
 cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
-    """Put one into its place; return how many there are then."""
+    """Insert a member in order and return the new count."""
     cdef int place = count
     while place and (
         found[place - 1].score > one.score or (found[place - 1].score == one.score and comes_before(&one.text, &found[place - 1].text))
@@ -129,7 +129,7 @@ cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
 
 
 cdef int unite(Source** sources, int number, Member* found) noexcept nogil:
-    """Return how many members all have together; -1 for too many."""
+    """Compute the union. Return its size, or -1 if it is too large."""
     cdef Member[MEMBERS_MAX_COUNT] all
     cdef int size = 0, at, place, there
     for at in range(number):
@@ -148,7 +148,7 @@ cdef int unite(Source** sources, int number, Member* found) noexcept nogil:
 
 
 cdef int subtract(Source** sources, int number, Member* found) noexcept nogil:
-    """Return how many members the first has and no other."""
+    """Compute the difference and return its size."""
     cdef int size = 0, at, place
     for place in range(sources[0].count):
         at = 1
@@ -160,7 +160,7 @@ cdef int subtract(Source** sources, int number, Member* found) noexcept nogil:
 
 
 cdef int intersect(Source** sources, int number, Member* found, int64_t most) noexcept nogil:
-    """Return how many members all have, so many at most; 0 for any number."""
+    """Compute the intersection, up to a maximum size (0: no limit). Return its size."""
     cdef int size = 0, at, place, there
     cdef Member one
     for place in range(sources[0].count):
@@ -180,7 +180,7 @@ cdef int intersect(Source** sources, int number, Member* found, int64_t most) no
 
 
 cdef int answer_scored(Engine engine, Member* members, int count, bint with_scores, bint nested, Output* out) except -1:
-    """Answer members, each in an array with its score where that is wanted."""
+    """Reply with members and, optionally, their scores. With `nested`, each pair is an array."""
     cdef int at
     add_number(out, c"*", 2 * count if with_scores and not nested else count)
     for at in range(count):
@@ -193,7 +193,7 @@ cdef int answer_scored(Engine engine, Member* members, int count, bint with_scor
 
 
 cdef bint store_members(Engine engine, Argument* a, Member* members, int count) except -1:
-    """Set the first key to a sorted set, or delete it where that is empty; False where Python must."""
+    """Store a sorted set at the first key, or delete the key if it is empty. Return False to fall back to Python."""
     cdef Making made
     cdef int at
     cdef uint32_t slot = slot_of(a[1].at, a[1].size)
@@ -209,7 +209,7 @@ cdef bint store_members(Engine engine, Argument* a, Member* members, int count) 
 
 
 cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, Making* made, int64_t deadline) except -1:
-    """Set a key to a sorted set, or delete it where that is empty; False where others must remember that."""
+    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone."""
     cdef Argument text
     if made.count:
         finish(made, ZSET_CODE, &text)
@@ -228,7 +228,7 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, Output* out)
     cdef Span span
     cdef Packed value
     cdef bint reverse = False, with_scores = False
-    # A set will do for unions, not here.
+    # A set is a valid source for unions, but not here.
     if request.count < 5 or not open_source(engine, request, 2, &source):
         return False
     if source.record == NULL or not open_record(source.record, ZSET_CODE, &value):
@@ -245,7 +245,7 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, Output* out)
 
 
 cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run ``ZMPOP numkeys key … MIN|MAX [COUNT count]``, BZMPOP, BZPOPMIN or BZPOPMAX where one of the keys has something."""
+    """Run ``ZMPOP numkeys key … MIN|MAX [COUNT count]``, or BZMPOP, BZPOPMIN or BZPOPMAX if they need not block."""
     cdef int op = request.op, count = request.count, first = 1, last = count - 1, at, size, place
     cdef int64_t number = 0, most = 1, timeout = 0
     cdef bint highest = op == BZPOPMAX, nested = op in (ZMPOP, BZMPOP)
@@ -320,6 +320,6 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) 
 
 
 cdef inline bint read_timeout(Argument* text) noexcept nogil:
-    """Say whether a text is a whole number of seconds: others are for Python to look at."""
+    """Return whether a timeout is a whole number of seconds. Python handles other forms."""
     cdef int64_t seconds = 0
     return to_int64(text.at, text.size, &seconds) and 0 <= seconds < 1 << 30

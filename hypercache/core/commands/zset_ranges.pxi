@@ -1,23 +1,23 @@
-# Ranges of sorted sets, small ones and others: by places, by scores, by texts.
+# Ranges of packed and large sorted sets: by rank, by score and lexicographic.
 
 cdef struct Member:
     Argument text
     double score
 
 cdef struct Ranked:
-    # The members of a sorted set in their order: those of a small one, or, where that is not NULL, the order of another.
+    # A sorted view: the `members` array of a packed sorted set or, if it is not NULL, the score index of a large one.
     Member* members
     int64_t count
     Order* order
 
 cdef struct Span:
-    # The members from one place of the order to another.
+    # A half-open range of ranks.
     int64_t begin
     int64_t end
 
 
 cdef bint to_bound(Argument* text, double* score, bint* without) except -1:
-    """Read a bound of a range of scores: ``(`` before it leaves it out."""
+    """Parse a score bound. A leading ``(`` makes it exclusive."""
     cdef size_t head = text.size > 0 and text.at[0] == c"("
     cdef Argument rest
     without[0] = head > 0
@@ -30,7 +30,7 @@ cdef bint to_bound(Argument* text, double* score, bint* without) except -1:
 
 
 cdef int64_t before_score(Ranked* ranked, double score, bint with_it) noexcept nogil:
-    """Return how many members have a lower score, or, ``with_it``, one that is not higher."""
+    """Return the number of members with a lower score, optionally including equal scores."""
     cdef const char* text = b""
     cdef int64_t place = 0
     if with_it:
@@ -43,7 +43,7 @@ cdef int64_t before_score(Ranked* ranked, double score, bint with_it) noexcept n
 
 
 cdef bint by_score(Argument* lowest, Argument* highest, Ranked* ranked, Span* span) except -1:
-    """Find a range of scores; False where its bounds are for Python."""
+    """Find a range by score. Return False if Python must parse the bounds."""
     cdef double low = 0, high = 0
     cdef bint without_low = False, without_high = False
     if not to_bound(lowest, &low, &without_low) or not to_bound(highest, &high, &without_high):
@@ -58,7 +58,7 @@ cdef inline bint is_text_bound(Argument* text) noexcept nogil:
 
 
 cdef int64_t before_text(Argument* bound, Ranked* ranked, bint with_it) noexcept nogil:
-    """Return how many members come before a bound, or, ``with_it``, up to it."""
+    """Return the number of members before a lexicographic bound, optionally including it."""
     cdef Argument text
     cdef int64_t place = 0
     if bound.at[0] in (c"-", c"+"):
@@ -74,7 +74,7 @@ cdef int64_t before_text(Argument* bound, Ranked* ranked, bint with_it) noexcept
 
 
 cdef inline bint has_one_score(Ranked* ranked) noexcept nogil:
-    """Say whether all members have the same score."""
+    """Return whether all members have the same score."""
     cdef Order* order = ranked.order
     if order == NULL:
         return ranked.members[0].score == ranked.members[ranked.count - 1].score
@@ -82,7 +82,7 @@ cdef inline bint has_one_score(Ranked* ranked) noexcept nogil:
 
 
 cdef bint by_member(Argument* lowest, Argument* highest, Ranked* ranked, Span* span) noexcept nogil:
-    """Find a range of texts; False where that is for Python: it means something alone where all have the same score."""
+    """Find a lexicographic range, which is defined only if all scores are equal. Return False to fall back to Python."""
     if not is_text_bound(lowest) or not is_text_bound(highest) or not has_one_score(ranked):
         return False
     span.begin = before_text(lowest, ranked, lowest.at[0] == c"(")
@@ -91,7 +91,7 @@ cdef bint by_member(Argument* lowest, Argument* highest, Ranked* ranked, Span* s
 
 
 cdef bint by_rank(Argument* first, Argument* last, int64_t count, Span* span) noexcept nogil:
-    """Find a range of places."""
+    """Find a range by rank."""
     if not to_int64(first.at, first.size, &span.begin) or not to_int64(last.at, last.size, &span.end):
         return False
     bound(&span.begin, &span.end, count)
@@ -99,7 +99,7 @@ cdef bint by_rank(Argument* first, Argument* last, int64_t count, Span* span) no
 
 
 cdef bint read_range(Request* request, Argument* a, int at, Ranked* ranked, Span* span, bint* backwards, bint* scores) except -1:
-    """Find the range before a place of the arguments, by the options from there on; False where that is for Python."""
+    """Find a range, given the index of the first option after its two bounds. Return False to fall back to Python."""
     cdef int op = request.op, count = request.count, first = at - 2
     cdef bint reverse = op in (ZREVRANGE, ZREVRANGEBYSCORE, ZREVRANGEBYLEX), chooses = op in (ZRANGE, ZRANGESTORE)
     cdef bint scored = op in (ZRANGEBYSCORE, ZREVRANGEBYSCORE), texts = op in (ZRANGEBYLEX, ZREVRANGEBYLEX)
@@ -147,7 +147,7 @@ cdef bint read_range(Request* request, Argument* a, int at, Ranked* ranked, Span
 
 
 cdef bint answer_range(Engine engine, Request* request, Argument* a, Ranked* ranked, Output* out) except -1:
-    """Run ``ZRANGE key first last [BYSCORE|BYLEX] [REV] [LIMIT skipped count] [WITHSCORES]``, and those whose names say some of it."""
+    """Run ``ZRANGE key first last [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`` or one of its older variants."""
     cdef bint reverse = False, with_scores = False
     cdef Span span
     if request.count < 4 or not read_range(request, a, 4, ranked, &span, &reverse, &with_scores):
@@ -157,7 +157,7 @@ cdef bint answer_range(Engine engine, Request* request, Argument* a, Ranked* ran
 
 
 cdef int add_span(Engine engine, Ranked* ranked, Span* span, bint reverse, bint with_scores, bint nested, Output* out) except -1:
-    """Add the members of a range, each an array with its score where it is ``nested``."""
+    """Append the members of a range. With ``nested``, each member and its score form an array."""
     cdef int64_t place
     cdef Argument text
     cdef double score

@@ -35,7 +35,7 @@ cdef struct Spot:
 
 
 cdef inline bint is_before(Scored* each, double score, const char* text, size_t size, bint with_it) noexcept nogil:
-    """Return whether an item sorts before a score and member, or equals them if ``inclusive``. NULL sorts after all members."""
+    """Return whether an item sorts before a score and member, or equals them if ``with_it``. NULL sorts after all members."""
     cdef int order
     if each.score != score:
         return each.score < score

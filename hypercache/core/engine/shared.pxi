@@ -223,7 +223,7 @@ cdef class Core:
             self.programme = Programme(self, finders)
 
     cpdef hand_in(self):
-        """Have guards hear of what was run, before a script begins: they tell of all changes, and it may be set aside half done."""
+        """Submit pending batches before a script starts: barriers replicate all changes, even those of a suspended script."""
         if self.post is not None and self.post.gated:
             self.post.hand_in()
 

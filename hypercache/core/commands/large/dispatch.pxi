@@ -1,19 +1,18 @@
-# Collections that are not small: each is an object of a class of its own, which is to Python's engine what the class of small ones
-# is.
+# Dispatch for large collections. Each is an object of a compiled class with the same interface as the Python class of its type.
 
 cdef enum:
     SCANNED_WHOLE_COUNT = 128
     DRAWN_FROM_MAX_COUNT = 1 << 30
-    OBJECT_BYTES = 128  # what the object itself takes
-    # A value that becomes small again is packed far below of where it ceased to be so: at the border it would be made anew time and
-    # again.
+    OBJECT_BYTES = 128  # size of the object itself
+    # Hysteresis: a collection is packed again only well below the size at which it was unpacked, so that it is not converted back
+    # and forth.
     PACKED_AGAIN_MAX_COUNT = 64
 
 cdef int64_t _TOLD_MIN_BYTES = AMENDED_VALUE_MIN_BYTES
 
 
 cdef object enlarged(object value):
-    """Return a value of Python's as the table keeps it where it is not small."""
+    """Convert a Python collection to its large compiled class. Return other values unchanged."""
     kind = type(value)
     if kind is Hash:
         return LongHash(value.items())
@@ -24,7 +23,7 @@ cdef object enlarged(object value):
     return LongList(value) if kind is List else value
 
 
-# By code.
+# Indexed by type code.
 cdef tuple _LONG_CLASSES = (None, LongList, LongSet, LongSortedSet, LongHash)
 _LONG = frozenset(_LONG_CLASSES[1:])
 for _code, _long in enumerate(_LONG_CLASSES[1:], 1):
@@ -32,7 +31,7 @@ for _code, _long in enumerate(_LONG_CLASSES[1:], 1):
 
 
 cdef int64_t long_weight(object value) except -1:
-    """Return what a collection takes of memory."""
+    """Return a collection's memory use."""
     kind = type(value)
     if kind is LongHash:
         return (<LongHash>value).rows.taken + OBJECT_BYTES
@@ -46,7 +45,7 @@ cdef int64_t long_weight(object value) except -1:
 
 
 cdef bint run_on_long(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
-    """Run a command; False where the other engine must, and nothing has changed."""
+    """Run a command on an object value. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op, outcome
     cdef size_t replies = out.size
     cdef object value = value_of(record)
@@ -69,7 +68,7 @@ cdef bint run_on_long(Engine engine, Request* request, Argument* a, Record* reco
 
 
 cdef int run_on_kind(Engine engine, Request* request, Argument* a, object value, Output* out) except -1:
-    """Run a command on a collection of any of these classes; `NOT_HERE`, too, where it is for another one."""
+    """Dispatch by the collection's class. Return `FALLBACK` if the command is for another type."""
     cdef int code = code_for(request.op)
     cdef object kind = type(value)
     if kind is LongHash:
@@ -82,7 +81,7 @@ cdef int run_on_kind(Engine engine, Request* request, Argument* a, object value,
 
 
 cdef bint may_outgrow(Request* request, Argument* a, Record* record) noexcept nogil:
-    """Say whether what a command adds may be too much for a small value."""
+    """Return whether a command's additions may exceed the limits of the packed encoding."""
     cdef size_t size = 0 if record == NULL else value_size(record)
     cdef Packed value
     cdef int at
@@ -94,7 +93,10 @@ cdef bint may_outgrow(Request* request, Argument* a, Record* record) noexcept no
 
 
 cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
-    """Run a command that may make a small value, or none, a large one; False where Python must, and nothing has changed."""
+    """Run a command that may turn a packed or missing value into a large one.
+
+    Return False, with nothing changed, to fall back to Python.
+    """
     cdef Table table = engine.table
     cdef size_t replies = out.size
     cdef int64_t deadline = 0
@@ -118,14 +120,17 @@ cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, 
 
 
 cdef inline list told_of(Engine engine, Request* request):
-    """Return a command as others are told it; None where nobody is."""
+    """Return the command to replicate, or None if changes are not journaled."""
     return None if engine.table.dirty is None else engine.list_of(request)
 
 
 cdef int take_back(
     Engine engine, Argument* key, uint32_t slot, uint64_t hashed, Record* record, object value, list by
 ) except -1:
-    """Take back a value that was changed in place; ``by`` is a command that does the same elsewhere. An empty one is none: the key goes."""
+    """Record an in-place change of a collection, or delete the key if it is empty.
+
+    ``by`` is a command that repeats the change on a replica.
+    """
     cdef Table table = engine.table
     cdef Node* node
     cdef Held held
@@ -139,7 +144,7 @@ cdef int take_back(
     if table.dirty is not None:
         name = text_of(key)
         if weight >= _TOLD_MIN_BYTES:
-            # Copies, and the log, are told the command alone.
+            # Replicas and the log get only the command, not the whole value.
             follows = stamp_from(record.clock, origin_of(record, table.own))
     table.clock += 1
     if table.old or table.reader != NULL or record.key_size & FOREIGN or (packs and is_small_again(count, weight)):
@@ -166,7 +171,7 @@ cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:
 
 
 cdef bint pack_long(object value, char* room, Argument* text) except -1:
-    """Do what `pack` does of a collection that was not small, and is now."""
+    """Like `pack`, for a large collection that has become small."""
     cdef object kind = type(value)
     cdef Making made
     cdef Packed all
@@ -215,16 +220,16 @@ cdef bint pack_long(object value, char* room, Argument* text) except -1:
                 made.count += 1
         view(&made, &all)
         if code == SET_CODE and (<LongSet>value).has_words and not any_word(&all):
-            # It would not say that others were there.
+            # A packed set cannot record that it once had non-integer members.
             return False
     finish(&made, code, text)
     return True
 
 
-# What hashes, sets and sorted sets have in common
+# Shared by hashes, sets and sorted sets
 
 cdef int answer_part(Request* request, Argument* a, Rows* rows, int op, Output* out) except -1:
-    """Run ``HSCAN|SSCAN|ZSCAN key cursor [MATCH pattern] [COUNT count]``: from the last to the first, as `hypercache.values.members` says."""
+    """Run ``HSCAN|SSCAN|ZSCAN key cursor [MATCH pattern] [COUNT count]``, from last to first (`hypercache.values.members`)."""
     cdef int64_t cursor = 0, count = 10, end, place
     cdef int64_t matching
     cdef char[NUMBER_MAX_BYTES] digits

@@ -1,15 +1,15 @@
-# Hashes that are not small, and the commands on them.
+# Large hashes and their commands.
 
 cdef enum:
-    LENGTH_BYTES = 4  # of a value, before it
+    LENGTH_BYTES = 4  # size of the length prefix of a value
 
 
 @cython.final
 cdef class LongHash:
-    """What `hypercache.values.hashes.Hash` is, of many fields or long ones.
+    """Equivalent of `hypercache.values.hashes.Hash` for many or long fields.
 
     Args:
-        pairs: the first fields, each with its value.
+        pairs: the initial (field, value) pairs.
     """
 
     cdef Rows rows
@@ -39,7 +39,7 @@ cdef class LongHash:
         return value
 
     def get(self, bytes field not None, other=None):
-        """Return what is under a field, something else where it is not there."""
+        """Return a field's value, or the default if it is absent."""
         cdef Argument text
         cdef Row* row
         see_bytes(field, &text)
@@ -68,12 +68,12 @@ cdef class LongHash:
 
     @property
     def fields(self):
-        """The fields, to be drawn from and scanned."""
+        """The fields, for sampling and scanning."""
         return texts_of(self, &self.rows)
 
     @property
     def size(self):
-        """About what it takes of memory, in bytes."""
+        """Approximate memory use in bytes."""
         return self.rows.taken
 
     def put(self, bytes field not None, bytes value not None):
@@ -84,24 +84,24 @@ cdef class LongHash:
         return put_under(&self.rows, &name, &text) == 1
 
     def amend(self, bytes field not None, bytes value not None):
-        """Give a field another value, or its first."""
+        """Set a field's value, adding the field if needed."""
         self.put(field, value)
 
     def discard(self, bytes field not None):
-        """Remove a field; return whether it was there."""
+        """Remove a field. Return whether it existed."""
         cdef Argument text
         see_bytes(field, &text)
         return drop_field(&self.rows, &text)
 
     def copied(self):
-        """Return a hash of the same fields."""
+        """Return a copy."""
         cdef LongHash copy = LongHash()
         if not copy_rows(&self.rows, &copy.rows, behind_field):
             raise MemoryError
         return copy
 
     def encoded(self):
-        """Return what `HASH.encode` does."""
+        """Serialize as `HASH.encode` does."""
         cdef Output out
         cdef Argument text
         cdef uint32_t place
@@ -113,12 +113,12 @@ cdef class LongHash:
         return end_telling(&out)
 
     def shed(self, int most):
-        """Free up to so many fields, of a hash that is of no use then; return whether there are more."""
+        """Free up to this many fields, leaving the hash unusable. Return whether any remain."""
         return shed_rows(&self.rows, most)
 
 
 cdef inline void see_value(Row* row, Argument* text) noexcept nogil:
-    """Find what is under a field."""
+    """Get the value of a hash entry."""
     cdef uint32_t size
     memcpy(&size, behind_text(row), LENGTH_BYTES)
     text.at, text.size = behind_text(row) + LENGTH_BYTES, size
@@ -131,7 +131,7 @@ cdef size_t behind_field(Row* row) noexcept nogil:
 
 
 cdef int put_under(Rows* rows, Argument* field, Argument* value) except -1:
-    """Set a field; return 1 where it is new, else 0."""
+    """Set a field. Return 1 if it is new, otherwise 0."""
     cdef uint64_t hashed = hash_of(field.at, field.size)
     cdef uint64_t* entry = entry_for(rows, hashed, field)
     cdef size_t before, after = ROW_HEAD_BYTES + field.size + LENGTH_BYTES + value.size
@@ -156,7 +156,7 @@ cdef int put_under(Rows* rows, Argument* field, Argument* value) except -1:
 
 
 cdef bint drop_field(Rows* rows, Argument* field) noexcept nogil:
-    """Remove a field; return whether it was there."""
+    """Remove a field. Return whether it existed."""
     cdef Row* row = take_row(rows, field)
     cdef Argument value
     if row == NULL:

@@ -1,12 +1,12 @@
-# Lists that are not small, and the commands on them.
+# Large lists and their commands.
 
 
 @cython.final
 cdef class LongList:
-    """What `hypercache.values.lists.List` is, of many elements or long ones.
+    """Equivalent of `hypercache.values.lists.List` for many or long elements.
 
     Args:
-        elements: the first ones.
+        elements: the initial elements.
     """
 
     cdef Chunks chunks
@@ -45,11 +45,11 @@ cdef class LongList:
 
     @property
     def size(self):
-        """About what it takes of memory, in bytes."""
+        """Approximate memory use in bytes."""
         return self.chunks.taken
 
     def push(self, elements, *, bint left):
-        """Add elements at an end, one after the other."""
+        """Push elements at one end, one by one."""
         cdef Argument text
         for element in elements:
             see_bytes(element, &text)
@@ -57,7 +57,7 @@ cdef class LongList:
                 raise MemoryError
 
     def take(self, int64_t count, *, bint left):
-        """Remove and return up to so many elements from an end, the outermost first."""
+        """Pop up to `count` elements from one end and return them, outermost first."""
         cdef int64_t size = self.chunks.total
         count = max(<int64_t>0, min(count, size))
         taken = self.cut(0, count) if left else self.cut(size - count, size)[::-1]
@@ -65,7 +65,7 @@ cdef class LongList:
         return taken
 
     def cut(self, int64_t begin, int64_t end):
-        """Return the elements of a range, as a slice has it with bounds that are not below 0."""
+        """Return the slice from `begin` to `end`, which must not be negative."""
         cdef list found = []
         cdef Argument text
         cdef Element element
@@ -85,27 +85,27 @@ cdef class LongList:
         replace_element(&self.chunks, place + self.chunks.total if place < 0 else place, &text)
 
     def put_beside(self, bytes pivot not None, bytes element not None, *, bint before):
-        """Insert an element beside the first that equals another; False where there is none."""
+        """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
         cdef Argument text, other
         see_bytes(pivot, &other)
         see_bytes(element, &text)
         return insert_beside(&self.chunks, &other, &text, before)
 
     def drop(self, bytes element not None, int64_t count):
-        """Remove elements that equal one: the first so many, below 0 the last so many, with 0 all; return how many went."""
+        """Remove the first `count` occurrences of an element (negative: the last; 0: all). Return the number removed."""
         cdef Argument text
         see_bytes(element, &text)
         return drop_same(&self.chunks, &text, count)
 
     def copied(self):
-        """Return a list of the same elements."""
+        """Return a copy."""
         cdef LongList copy = LongList()
         if not copy_chunks(&self.chunks, &copy.chunks):
             raise MemoryError
         return copy
 
     def encoded(self):
-        """Return what `LIST.encode` does."""
+        """Serialize as `LIST.encode` does."""
         cdef Output out
         cdef Argument text
         cdef Element element
@@ -116,7 +116,7 @@ cdef class LongList:
         return end_telling(&out)
 
     def shed(self, int most):
-        """Free up to so many pieces, of a list that is of no use then; return whether there are more."""
+        """Free up to this many chunks, leaving the list unusable. Return whether any remain."""
         return shed_chunks(&self.chunks, most)
 
 
@@ -136,7 +136,7 @@ cdef int replace_element(Chunks* chunks, int64_t place, Argument* text) except -
 
 
 cdef bint insert_beside(Chunks* chunks, Argument* pivot, Argument* text, bint before) except -1:
-    """Insert an element beside the first that equals another; False where there is none."""
+    """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
     cdef Element element, next
     cdef Argument found
     next.chunk, next.at = 0, chunk_at(chunks, 0).begin
@@ -157,7 +157,7 @@ cdef bint insert_beside(Chunks* chunks, Argument* pivot, Argument* text, bint be
 
 
 cdef int64_t drop_same(Chunks* chunks, Argument* wanted, int64_t count) noexcept nogil:
-    """Remove elements that equal one, as LREM says; return how many went."""
+    """Remove occurrences of an element as LREM does. Return the number removed."""
     cdef int64_t left = chunks.total, gone = 0
     cdef uint32_t which = chunks.used - 1 if count < 0 else 0, at
     cdef Element element
@@ -176,7 +176,7 @@ cdef int64_t drop_same(Chunks* chunks, Argument* wanted, int64_t count) noexcept
             size = element_bytes(text.size)
             if is_same(&text, wanted):
                 element.chunk, element.at = which, at
-                # It becomes shorter, for which there is room.
+                # Shrinking cannot fail.
                 splice_element(chunks, element, size, NULL)
                 chunk.count -= 1
                 left -= 1
@@ -247,7 +247,7 @@ cdef int on_long_list(Engine engine, Request* request, Argument* a, LongList val
             engine.answer_nil(out)
         return SAME
     if op == LREM:
-        # All of them may be the same.
+        # The list may become empty.
         if not may_remove(engine):
             return NOT_HERE
         first = drop_same(chunks, &a[3], first)
@@ -296,7 +296,7 @@ cdef int pop_long(Engine engine, Request* request, Argument* a, Chunks* chunks, 
 
 
 cdef int pop_elements(Chunks* chunks, int64_t count, bint left, Output* out) except -1:
-    """Answer so many elements from an end, which are there, and remove them."""
+    """Pop `count` elements from one end and append them to the reply. The list must have that many."""
     cdef Argument text
     while count:
         see_end(chunks, left, &text)
@@ -307,7 +307,7 @@ cdef int pop_elements(Chunks* chunks, int64_t count, bint left, Output* out) exc
 
 
 cdef bint pop_long_first(Engine engine, Found* found, int64_t wanted, bint left, Output* out) except -1:
-    """Take elements for BLPOP and its like (`pop_first`) from a list that is not small; False where that is for Python."""
+    """`pop_first` (BLPOP and similar) for a large list. Return False to fall back to Python."""
     cdef object value = value_of(found.record)
     cdef Chunks* chunks
     if type(value) is not LongList or engine.table.copies:
@@ -327,12 +327,12 @@ cdef bint pop_long_first(Engine engine, Found* found, int64_t wanted, bint left,
 
 
 cdef list taking(Engine engine, Argument* key, int64_t count, bint left):
-    """Return the command that takes so many elements from an end; None where nobody is told."""
+    """Return the pop command to replicate, or None if changes are not journaled."""
     return None if engine.table.dirty is None else [b"lpop" if left else b"rpop", text_of(key), b"%d" % count]
 
 
 cdef bint move_long_element(Engine engine, Found* source, Found* target, bint from_left, bint to_left, Output* out) except -1:
-    """Do what `move_element` does where one of the lists is not small; False where that is for Python, and nothing has changed."""
+    """`move_element` if either list is large. Return False, with nothing changed, to fall back to Python."""
     cdef Packed packed
     cdef Making rest, made
     cdef Argument element
@@ -353,7 +353,7 @@ cdef bint move_long_element(Engine engine, Found* source, Found* target, bint fr
         next_text(&packed, &element)
         while packed.count and not from_left:
             next_text(&packed, &element)
-    # What is pushed stays, whatever becomes of where it was.
+    # Copy the element, because its storage may be freed.
     text = text_of(&element)
     if source.record == target.record:
         drop_elements(&one.chunks, 1, from_left)

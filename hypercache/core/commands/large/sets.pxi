@@ -1,13 +1,13 @@
-# Sets that are not small, and the commands on them.
+# Large sets and their commands.
 
 
 @cython.final
 cdef class LongSet:
-    """What `hypercache.values.sets.Set` is, of many members or long ones.
+    """Equivalent of `hypercache.values.sets.Set` for many or long members.
 
     Args:
-        members: the first ones, each once.
-        has_words: whether one that was no integer has been there.
+        members: the initial members, without duplicates.
+        has_words: whether the set has ever had a non-integer member.
     """
 
     cdef Rows rows
@@ -37,47 +37,47 @@ cdef class LongSet:
 
     @property
     def size(self):
-        """About what it takes of memory, in bytes."""
+        """Approximate memory use in bytes."""
         return self.rows.taken
 
     def put(self, bytes member not None):
-        """Add a string; return whether it is new."""
+        """Add a member. Return whether it is new."""
         cdef Argument text
         see_bytes(member, &text)
         return put_in_set(self, &text) == 1
 
     def discard(self, bytes member not None):
-        """Remove a string; return whether it was there."""
+        """Remove a member. Return whether it existed."""
         cdef Argument text
         see_bytes(member, &text)
         return drop_from_set(self, &text)
 
     def scan(self, cursor, count):
-        """Return the next cursor (0: the end) and some members."""
+        """Return the next cursor (0 at the end) and some members."""
         return texts_of(self, &self.rows).scan(cursor, count)
 
     @property
     def says_its_encoding(self):
-        """Whether nothing but the members is to be known: a set of integers that held other members does not become one."""
+        """Whether the members alone determine the encoding. A set that once had non-integers never becomes an intset again."""
         return not self.has_words or any(not is_integer(member) for member in self)
 
     def is_intset(self, packing):
-        """Say whether Redis would keep this as sorted integers."""
+        """Return whether Redis would use the intset encoding."""
         return not self.has_words and self.rows.count <= <int64_t>packing.set_max_intset_entries
 
     def shown(self, packing):
-        """Return the members in the order in which Redis would tell them, where that is any."""
+        """Return the members in the order in which Redis would return them, if that is defined."""
         return sorted(self, key=int) if self.is_intset(packing) else list(self)
 
     def copied(self):
-        """Return a set of the same members."""
+        """Return a copy."""
         cdef LongSet copy = LongSet((), self.has_words)
         if not copy_rows(&self.rows, &copy.rows, behind_member):
             raise MemoryError
         return copy
 
     def encoded(self):
-        """Return what `SET.encode` does."""
+        """Serialize as `SET.encode` does."""
         cdef Output out
         cdef uint32_t place
         begin_telling(&out, self.rows.count)
@@ -86,7 +86,7 @@ cdef class LongSet:
         return end_telling(&out)
 
     def shed(self, int most):
-        """Free up to so many members, of a set that is of no use then; return whether there are more."""
+        """Free up to this many members, leaving the set unusable. Return whether any remain."""
         return shed_rows(&self.rows, most)
 
 
@@ -103,7 +103,7 @@ cdef size_t behind_member(Row* row) noexcept nogil:
 
 
 cdef int put_in_set(LongSet value, Argument* member) except -1:
-    """Add a member; return 1 where it is new, else 0."""
+    """Add a member. Return 1 if it is new, otherwise 0."""
     cdef uint64_t hashed = hash_of(member.at, member.size)
     cdef int64_t number
     if entry_for(&value.rows, hashed, member)[0]:
@@ -115,7 +115,7 @@ cdef int put_in_set(LongSet value, Argument* member) except -1:
 
 
 cdef bint drop_from_set(LongSet value, Argument* member) noexcept nogil:
-    """Remove a member; return whether it was there."""
+    """Remove a member. Return whether it existed."""
     cdef Row* row = take_row(&value.rows, member)
     if row != NULL:
         free_row(&value.rows, row, 0)
@@ -182,13 +182,13 @@ cdef int take_drawn(Engine engine, Request* request, Argument* a, LongSet value,
         drop_from_set(value, &text)
     if not taken:
         return SAME
-    # Elsewhere there is no luck.
+    # Replicate the result, because the choice is random.
     engine.core.told = [b"srem", text_of(&a[1]), *taken]
     return CHANGED
 
 
 cdef bint combine_long(Engine engine, Request* request, Argument* a, Found* found, int count, int64_t most, Output* out) except -1:
-    """Do what `run_on_sets` does where one of the sets is not small; False where that is for Python."""
+    """`run_on_sets` if any of the sets is large. Return False to fall back to Python."""
     cdef int op = request.op, at, smallest = 0
     cdef bint stores = op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE)
     cdef list sets = []
@@ -210,7 +210,7 @@ cdef bint combine_long(Engine engine, Request* request, Argument* a, Found* foun
         value = sets.pop(smallest)
         packing = engine.core.server.packing
         if op == SINTERSTORE and value.is_intset(packing):
-            # Redis goes through it in that order.
+            # Redis iterates an intset in sorted order.
             value = LongSet(value.shown(packing))
         result = None if op == SINTERCARD else LongSet()
         kept = keep_members(result, value, tuple(sets), op not in (SDIFF, SDIFFSTORE), most)
@@ -239,9 +239,9 @@ cdef bint combine_long(Engine engine, Request* request, Argument* a, Found* foun
 
 
 cdef int64_t keep_members(LongSet result, LongSet value, tuple others, bint wanted, int64_t most) except -1:
-    """Add the members of a set that all others have, or, where that is not ``wanted``, none has; up to so many, 0 for all.
+    """Add to `result` the members that all `others` have or, if not ``wanted``, that none has.
 
-    Returns how many these are; without a result they are only counted.
+    Stops at the given maximum (0: no limit) and returns their number. If `result` is None, they are only counted.
     """
     cdef Argument text
     cdef uint32_t place
@@ -262,7 +262,7 @@ cdef int64_t keep_members(LongSet result, LongSet value, tuple others, bint want
 
 
 cdef bint move_long_member(Engine engine, Found* source, Found* target, Argument* member, Output* out) except -1:
-    """Do what `move_member` does where the source is not small; False where that is for Python."""
+    """`move_member` for a large source. Return False to fall back to Python."""
     cdef object value = value_of(source.record), other = None
     cdef Packed packed
     cdef Making made

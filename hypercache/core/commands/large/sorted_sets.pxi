@@ -1,15 +1,15 @@
-# Sorted sets that are not small, and the commands on them.
+# Large sorted sets and their commands.
 
 cdef enum:
-    DOUBLE_BYTES = 8  # of a score, behind its member
+    DOUBLE_BYTES = 8  # size of the score after a member
 
 
 @cython.final
 cdef class LongSortedSet:
-    """What `hypercache.values.sorted_sets.SortedSet` is, of many members or long ones.
+    """Equivalent of `hypercache.values.sorted_sets.SortedSet` for many or long members.
 
     Args:
-        pairs: the first members, each with its score.
+        pairs: the initial (member, score) pairs.
     """
 
     cdef Rows rows
@@ -41,7 +41,7 @@ cdef class LongSortedSet:
         return score
 
     def get(self, bytes member not None, other=None):
-        """Return a member's score, something else where it is not there."""
+        """Return a member's score, or the default if it is absent."""
         cdef Argument text
         cdef Row* row
         see_bytes(member, &text)
@@ -49,7 +49,7 @@ cdef class LongSortedSet:
         return other if row == NULL else row_score(row)
 
     def items(self):
-        """Yield each member and its score, in no order."""
+        """Yield each member and its score, unsorted."""
         cdef uint32_t place = 0
         while place < self.rows.count:
             yield text_in(self.rows.at[place]), row_score(self.rows.at[place])
@@ -57,35 +57,35 @@ cdef class LongSortedSet:
 
     @property
     def members(self):
-        """The members, to be scanned while scores change."""
+        """The members, in an order that score changes do not affect, for scanning."""
         return texts_of(self, &self.rows)
 
     @property
     def order(self):
-        """Pairs of score and member, the lowest first."""
+        """The (score, member) pairs in ascending order."""
         cdef Ranking ranking = Ranking.__new__(Ranking)
         ranking.owner = self
         return ranking
 
     @property
     def size(self):
-        """About what it takes of memory, in bytes."""
+        """Approximate memory use in bytes."""
         return self.rows.taken + order_bytes(&self.ranks)
 
     def put(self, bytes member not None, double score):
-        """Give a member a score."""
+        """Set a member's score."""
         cdef Argument text
         see_bytes(member, &text)
         put_score(self, &text, score)
 
     def discard(self, bytes member not None):
-        """Remove a member; return whether it was there."""
+        """Remove a member. Return whether it existed."""
         cdef Argument text
         see_bytes(member, &text)
         return drop_scored(self, &text)
 
     def rank(self, bytes member not None):
-        """Return how many members come before one, None where it is not there."""
+        """Return a member's rank, or None if it is absent."""
         cdef Argument text
         cdef Row* row
         see_bytes(member, &text)
@@ -93,27 +93,27 @@ cdef class LongSortedSet:
         return None if row == NULL else rank_of(&self.ranks, row)
 
     def between(self, double low, double high):
-        """Return score and member of each from a score up to before another one."""
+        """Return the (score, member) pairs with low <= score < high."""
         return self.order[self.before_score(low, with_it=False) : self.before_score(high, with_it=False)]
 
     def before_score(self, double score, *, bint with_it):
-        """Return how many members have a lower score, or, ``with_it``, one that is not higher."""
+        """Return the number of members with a lower score, including equal scores if ``with_it``."""
         cdef Ranked ranked = self.ranked()
         return before_score(&ranked, score, with_it)
 
     def before_member(self, bytes member not None, *, bint with_it):
-        """Return how many members come before a text, if they are in the order of their texts, as with the same score for all."""
+        """Return the number of members that sort before `member`, assuming that all scores are equal."""
         cdef Ranked ranked = self.ranked()
         if has_one_score(&ranked):
             return place_of_spot(
                 &self.ranks,
                 seek_score(&self.ranks, self.ranks.firsts[0].score, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), with_it),
             )
-        # Behind a text comes the same one with a zero byte more.
+        # Appending a zero byte gives the next string in order.
         return bisect_left(self.order, member + b"\0" if with_it else member, key=itemgetter(1))
 
     def copied(self):
-        """Return a sorted set of the same members."""
+        """Return a copy."""
         cdef LongSortedSet copy = LongSortedSet()
         cdef Scored* each
         cdef Spot spot
@@ -130,7 +130,7 @@ cdef class LongSortedSet:
         return copy
 
     def encoded(self):
-        """Return what `SORTED_SET.encode` does."""
+        """Serialize as `SORTED_SET.encode` does."""
         cdef Output out
         cdef Scored* each
         cdef Spot spot
@@ -144,7 +144,7 @@ cdef class LongSortedSet:
         return end_telling(&out)
 
     def shed(self, int most):
-        """Free up to so many members, of a set that is of no use then; return whether there are more."""
+        """Free up to this many members, leaving the set unusable. Return whether any remain."""
         end_order(&self.ranks)
         return shed_rows(&self.rows, most)
 
@@ -156,7 +156,7 @@ cdef class LongSortedSet:
 
 @cython.final
 cdef class Ranking:
-    """The members of a sorted set in their order, each with its score before it."""
+    """Sequence view of a sorted set's (score, member) pairs in ascending order."""
 
     cdef LongSortedSet owner
 
@@ -210,7 +210,7 @@ cdef inline int64_t rank_of(Order* order, Row* row) noexcept nogil:
 
 
 cdef int put_score(LongSortedSet value, Argument* member, double score) except -1:
-    """Give a member a score; return 1 where it is new, else 0."""
+    """Set a member's score. Return 1 if it is new, otherwise 0."""
     cdef uint64_t hashed = hash_of(member.at, member.size)
     cdef Row* row = row_in(entry_for(&value.rows, hashed, member)[0])
     cdef bint is_new = row == NULL
@@ -228,7 +228,7 @@ cdef int put_score(LongSortedSet value, Argument* member, double score) except -
 
 
 cdef bint drop_scored(LongSortedSet value, Argument* member) noexcept nogil:
-    """Remove a member; return whether it was there."""
+    """Remove a member. Return whether it existed."""
     cdef Row* row = take_row(&value.rows, member)
     if row == NULL:
         return False
@@ -238,7 +238,7 @@ cdef bint drop_scored(LongSortedSet value, Argument* member) noexcept nogil:
 
 
 cdef void drop_span(LongSortedSet value, Span* span) noexcept nogil:
-    """Remove the members of a range that is not empty."""
+    """Remove a non-empty range of members."""
     cdef Spot spot = spot_of_place(&value.ranks, span.begin)
     cdef Argument text
     cdef int64_t place
@@ -281,7 +281,7 @@ cdef int on_long_sorted_set(Engine engine, Request* request, Argument* a, LongSo
     if op in (GEOPOS, GEOHASH, GEODIST):
         if count > 2 + <int>MEMBERS_MAX_COUNT:
             return NOT_HERE
-        # Those that are asked for are a small set by themselves.
+        # Treat the requested members as a small sorted set.
         for at in range(2, count):
             row = find_row(rows, &a[at])
             if row != NULL:
@@ -355,7 +355,7 @@ cdef int change_long_sorted_set(Engine engine, Request* request, Argument* a, Lo
 
 
 cdef int add_long_members(Engine engine, Request* request, Argument* a, LongSortedSet value, Output* out) except -1:
-    """Run ``ZADD``: what is refused must be before anything changes."""
+    """Run ``ZADD``. All arguments are validated before anything changes."""
     cdef int count = request.count, at
     cdef bint is_set = False
     cdef int64_t added = 0, updated = 0
@@ -405,7 +405,7 @@ cdef int pop_long_members(Engine engine, Request* request, Argument* a, LongSort
 
 
 cdef list pop_scores(Engine engine, Argument* key, LongSortedSet value, int64_t count, bint highest, bint nested, Output* out):
-    """Answer so many members from an end, which are there, and remove them; return what others are told."""
+    """Pop `count` members, which must exist, into the reply. Return the command to replicate."""
     cdef Ranked ranked = value.ranked()
     cdef Span span
     cdef list told = None
@@ -421,7 +421,7 @@ cdef list pop_scores(Engine engine, Argument* key, LongSortedSet value, int64_t 
 cdef bint pop_long_scored(
     Engine engine, Argument* key, Source* source, int64_t most, bint highest, bint nested, Output* out
 ) except -1:
-    """Take members for BZPOPMIN and its like (`pop_scored`) from a set that is not small; False where that is for Python."""
+    """`pop_scored` (BZPOPMIN and similar) for a large sorted set. Return False to fall back to Python."""
     cdef object value = value_of(source.record)
     cdef list told
     if type(value) is not LongSortedSet or engine.table.copies:

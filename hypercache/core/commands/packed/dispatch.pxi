@@ -1,13 +1,13 @@
-# Commands on small values that are no strings. As elsewhere here: what is rare, or wrong, is for Python.
+# Dispatch for commands on packed collections. Rare cases and errors fall back to Python.
 
 cdef enum Outcome:
-    NOT_HERE  # Python must run it, and nothing has changed
-    SAME      # nothing has changed, and that is the answer
+    NOT_HERE  # Python must run the command; nothing has changed
+    SAME      # the reply is written and the value is unchanged
     CHANGED
 
 
 cdef bint run_on_packed(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command; False where Python must, and nothing has changed."""
+    """Run a command on one collection. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
     cdef bint changes = engine.core.writes[op]
     cdef Record* record
@@ -15,7 +15,7 @@ cdef bint run_on_packed(Engine engine, Request* request, Argument* a, Output* ou
         return False
     record = engine.table.find_in(request.slot, request.hashed, a[1].at, a[1].size)
     if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= engine.table.now:
-        # Python drops it as soon as it finds nothing wrong with the arguments.
+        # Python deletes the expired key after validating the arguments.
         return False
     if record == NULL:
         if op in (HSET, HMSET, HSETNX, HINCRBYFLOAT, HINCRBY, SADD, LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD):
@@ -29,7 +29,7 @@ cdef bint run_on_packed(Engine engine, Request* request, Argument* a, Output* ou
 
 
 cdef bint answer_missing(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Answer where there is no such key; False where the command must be looked at."""
+    """Reply for a missing key. Return False to fall back to Python."""
     cdef int op = request.op, count = request.count
     cdef int64_t wanted = 0
     if (op in (LLEN, SCARD, HLEN, ZCARD) and count == 2) or (op in (SISMEMBER, HEXISTS, HSTRLEN) and count == 3):
@@ -50,7 +50,7 @@ cdef bint answer_missing(Engine engine, Request* request, Argument* a, Output* o
 
 
 cdef inline bint is_awaited(Engine engine, Argument* key) except -1:
-    """Say whether somebody waits for a key (BLPOP): who gets what comes is for the other engine."""
+    """Return whether a client is blocked on a key (BLPOP). Only the Python engine serves blocked clients."""
     awaited = engine.store.awaited
     return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.at, key.size))
 
@@ -67,7 +67,7 @@ cdef inline bint competes_with_waiters(Engine engine, Request* request) except -
 
 
 cdef inline bint may_remove(Engine engine) noexcept:
-    """Say whether nobody must remember that a key was deleted."""
+    """Return whether a key can be deleted without a tombstone."""
     return engine.table.dirty is None or engine.table.alone
 
 
@@ -81,12 +81,12 @@ cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed
 
 
 cdef inline bint fits(Making* made, int code) noexcept nogil:
-    """Say whether a value is still a small one."""
+    """Return whether a value is within the count limit of the packed encoding."""
     return made.count <= (COMPACT_MAX_COUNT if code <= SET_CODE else 2 * COMPACT_MAX_COUNT)
 
 
 cdef inline bint find_text(Packed* value, Argument* wanted, int step, Argument* found) noexcept nogil:
-    """Read up to a string that equals another; what comes next is behind it then. Between two of them are ``step - 1`` others."""
+    """Advance the cursor past the first string equal to `wanted`, comparing every `step`-th item."""
     cdef Argument other
     cdef int skipped
     while value.count:
@@ -99,7 +99,7 @@ cdef inline bint find_text(Packed* value, Argument* wanted, int step, Argument* 
 
 
 cdef inline int code_for(int op) noexcept nogil:
-    """Return of which type a command's values are."""
+    """Return the code of the type that a command works on."""
     cdef int family = family_of(op)
     if family == FAMILY_HASH:
         return HASH_CODE
@@ -111,7 +111,7 @@ cdef inline int code_for(int op) noexcept nogil:
 
 
 cdef inline void bound(int64_t* first, int64_t* last, int64_t size) noexcept nogil:
-    """Make of a range, inclusive and perhaps counted from the end, where it begins and ends; the same where it holds nothing."""
+    """Convert an inclusive range with optional negative indexes to a half-open one. An empty range becomes (0, 0)."""
     first[0] = max(<int64_t>0, first[0] + size) if first[0] < 0 else first[0]
     last[0] = min(last[0] + size if last[0] < 0 else last[0], size - 1) + 1
     if first[0] >= last[0]:
@@ -119,7 +119,7 @@ cdef inline void bound(int64_t* first, int64_t* last, int64_t size) noexcept nog
 
 
 cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
-    """Run a command that reads a value which is there."""
+    """Run a read command on an existing packed value."""
     cdef int code = code_for(request.op)
     cdef Packed value
     cdef bint done
@@ -140,7 +140,7 @@ cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* reco
 
 
 cdef int add_texts(Output* out, Packed* value, int skipped=0) except -1:
-    """Add what is left of a value; of each pair the first text alone, or with one that is skipped the second."""
+    """Append the remaining items as bulk strings. Of each pair, `skipped` < 0 keeps only the first, > 0 only the second."""
     cdef Argument text
     while value.count:
         next_text(value, &text)
@@ -156,7 +156,7 @@ cdef int add_texts(Output* out, Packed* value, int skipped=0) except -1:
 
 
 cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
-    """Run a command that changes a value, or makes a new one."""
+    """Run a command that changes or creates a packed value."""
     cdef int op = request.op, code = code_for(request.op)
     cdef int64_t deadline = 0
     cdef int outcome
@@ -173,7 +173,7 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
         begin_with(&made, engine.core.scratch, &value)
         deadline = deadline_of(record)
     elif code == HASH_CODE and open_expiring(record, engine.table.now, &value):
-        # There is more before and behind the fields than in other hashes.
+        # A hash with field TTLs has a longer header, and deadlines after its fields.
         begin_with(&made, engine.core.scratch + EXPIRING_HEAD_BYTES, &value)
         deadline, expires = deadline_of(record), True
     else:
@@ -209,5 +209,5 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
 
 
 cdef inline size_t start_of(Making* made, Argument* text) noexcept nogil:
-    """Return where an element begins that was found there."""
+    """Return the offset of the encoded element that contains a string."""
     return text.at - made.at - (text_bytes(text.size) - text.size)

@@ -1,4 +1,4 @@
-# Commands on one small hash.
+# Commands on one packed hash.
 
 cdef bint read_hash(Engine engine, Request* request, Argument* a, Packed* all, Output* out) except -1:
     cdef int op = request.op, count = request.count, at
@@ -104,7 +104,7 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, Making* made,
 
 
 cdef int put_field(Making* made, Argument* field, Argument* text) noexcept nogil:
-    """Set a field; return 1 where it is new, else 0, and below that where there is no room."""
+    """Set a field. Return 1 if it is new, 0 if it existed, or -1 if it does not fit."""
     cdef Packed value
     cdef Argument found
     view(made, &value)
@@ -137,15 +137,15 @@ cdef int add_to_field(Engine engine, Argument* a, int count, Making* made, Outpu
 
 
 cdef bint keep_deadlines(Making* made, Packed* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
-    """Finish a hash some of whose fields expired before a command changed it; False where it became too long.
+    """Finish a changed hash that had field TTLs. Return False if it has become too large.
 
-    What HSET sets expires no more. The fields that were there have kept their order, and new ones are behind them.
+    HSET clears the TTL of the fields that it sets. Existing fields keep their order, and new ones follow them.
     """
     cdef Packed left = before[0], fields
     cdef Argument field, known, text
     cdef uint32_t count = made.count // 2
     cdef bint expires = False
-    # Each is a number of nine bytes, or a 0 for none (`open_expiring`).
+    # Each deadline is a 9-byte integer, or a single 0 for none (`open_expiring`).
     cdef const uint8_t* next = before.end + (1 if before.count // 2 < 16 else 3)
     cdef const uint8_t* deadline
     cdef uint8_t* to = <uint8_t*>made.at + made.size
@@ -181,7 +181,7 @@ cdef bint keep_deadlines(Making* made, Packed* before, Request* request, Argumen
 
 
 cdef inline bint is_among(Argument* a, int count, Argument* field) noexcept nogil:
-    """Say whether HSET names a field."""
+    """Return whether a field is among the arguments of HSET."""
     cdef int at = 2
     while at < count and not is_same(&a[at], field):
         at += 2
@@ -189,7 +189,7 @@ cdef inline bint is_among(Argument* a, int count, Argument* field) noexcept nogi
 
 
 cdef inline size_t put_count(uint8_t* at, uint32_t count) noexcept nogil:
-    """Write the head of an array; return how long it is."""
+    """Write an array header and return its size."""
     if count < 16:
         at[0] = <uint8_t>(ARRAY | count)
         return 1

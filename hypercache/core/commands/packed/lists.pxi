@@ -1,4 +1,4 @@
-# Commands on small lists.
+# Commands on packed lists.
 
 cdef bint read_list(Engine engine, Request* request, Argument* a, Packed* value, Output* out) except -1:
     cdef int op = request.op, count = request.count
@@ -102,7 +102,7 @@ cdef int insert(Argument* a, int count, Making* made, Packed* value, Output* out
 
 
 cdef int drop(Argument* wanted, int64_t most, Making* made, Packed* value, Output* out) except -1:
-    """Remove elements that equal one: so many from the head or, below 0, from the tail; 0 for all."""
+    """Remove a number of occurrences of an element, from the head or, if it is negative, from the tail. 0 removes all."""
     cdef Packed left = value[0]
     cdef Argument found
     cdef int64_t there = 0, skipped = 0, gone = 0
@@ -124,7 +124,7 @@ cdef int drop(Argument* wanted, int64_t most, Making* made, Packed* value, Outpu
 
 
 cdef void trim(Making* made, Packed* value, int64_t first, int64_t last) noexcept nogil:
-    """Keep the elements of a range alone."""
+    """Keep only the elements in a range."""
     cdef size_t begin = 0, end = 0
     cdef int64_t place
     cdef Argument text
@@ -140,7 +140,7 @@ cdef void trim(Making* made, Packed* value, int64_t first, int64_t last) noexcep
 
 
 cdef int take_elements(Making* made, int64_t wanted, bint left, Output* out) except -1:
-    """Take up to so many elements from an end, and answer them, the outermost first."""
+    """Pop up to `wanted` elements from one end and reply with them, outermost first."""
     cdef Argument[MEMBERS_MAX_COUNT] elements
     cdef Packed value
     cdef int count = 0, taken, at
@@ -163,7 +163,7 @@ cdef int take_elements(Making* made, int64_t wanted, bint left, Output* out) exc
 
 
 cdef bint run_on_lists(Engine engine, Request* request, Argument* a, Output* out) except -1:
-    """Run a command on several lists; False where Python must, and nothing but the replies has changed."""
+    """Run a command on several lists. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count, first = 1
     cdef int64_t keys = 0, wanted = 1
     cdef bint from_left = False, to_left = True
@@ -202,13 +202,13 @@ cdef bint is_side(Argument* word, bint* left) noexcept nogil:
 
 
 cdef bint is_timeout(Argument* seconds) noexcept nogil:
-    """Say whether a number is surely one that a command may wait for."""
+    """Return True if an argument is certainly a valid timeout."""
     cdef int64_t number = 0
     return to_int64(seconds.at, seconds.size, &number) and 0 <= number < 1 << 30
 
 
 cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint answers_nothing, Output* out) except -1:
-    """Take elements from the first list that has some; a single one where none are wanted by number."""
+    """Pop from the first non-empty list. If `wanted` is 0, pop one element and do not wrap it in an array."""
     cdef Found found
     cdef Packed value
     cdef Making made
@@ -221,7 +221,7 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
             break
     else:
         if not answers_nothing:
-            # It waits.
+            # The client blocks.
             return False
         engine.table.misses += count
         if engine.resp3:
@@ -245,7 +245,7 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
     head = out.size
     take_elements(&made, max(wanted, 1), left, out)
     if not wanted:
-        # It is no array.
+        # Remove the array header.
         out.size -= 4
         memmove(out.at + head, out.at + head + 4, out.size - head)
     put_back(engine, &found, &made, LIST_CODE)
@@ -253,7 +253,7 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
 
 
 cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left, bint answers_nothing, Output* out) except -1:
-    """Take an element from an end of one list, and put it at an end of another, or the same."""
+    """Pop an element from one list and push it onto another list or the same one."""
     cdef Found source, target
     cdef Packed value, other
     cdef Making rest, made

@@ -1,4 +1,4 @@
-# Commands on one small set.
+# Commands on one packed set.
 
 cdef bint read_set(Engine engine, Request* request, Argument* a, Packed* all, Output* out) except -1:
     cdef int op = request.op, count = request.count, at
@@ -31,7 +31,7 @@ cdef bint read_set(Engine engine, Request* request, Argument* a, Packed* all, Ou
 
 
 cdef bint any_word(Packed* value) noexcept nogil:
-    """Say whether one of a set's members is no integer."""
+    """Return whether a set has a non-integer member."""
     cdef Packed left = value[0]
     cdef Argument text
     cdef int64_t number
@@ -61,7 +61,7 @@ cdef int change_set(Request* request, Argument* a, Making* made, Output* out) ex
             take_from_set(made, &value, &found)
             view(made, &value)
             if not to_int64(a[at].at, a[at].size, &number) and made.count and not any_word(&value):
-                # Integers alone are left, and it does not say so of itself as a new set would.
+                # Only integers remain, and a packed set cannot record that it is not an intset.
                 return NOT_HERE
         answer += 1
     add_number(out, c":", answer)
@@ -69,7 +69,7 @@ cdef int change_set(Request* request, Argument* a, Making* made, Output* out) ex
 
 
 cdef void take_from_set(Making* made, Packed* left, Argument* found) noexcept nogil:
-    """Take out a member that was just read; the last one takes its place, as in `hypercache.values.members.Members`."""
+    """Remove the member just read. The last member takes its position, as in `hypercache.values.members.Members`."""
     cdef char[COMPACT_ROOM_BYTES] room
     cdef Argument last
     cdef size_t place = start_of(made, found)

@@ -1,7 +1,7 @@
-# Commands on small sorted sets.
+# Commands on packed sorted sets.
 
 cdef extern from "Python.h":
-    # Whatever the locale.
+    # These are independent of the locale.
     char* PyOS_double_to_string(double value, char format, int precision, int flags, int* kind) except NULL
     double PyOS_string_to_double(const char* text, char** end, object overflow) except? -1.0
 
@@ -11,7 +11,7 @@ cdef enum:
 
 assert COMPACT_MAX_COUNT <= MEMBERS_MAX_COUNT
 
-# Up to here a whole number is answered with all its digits, and every one is a double.
+# Below this, every integer is an exact double and is formatted with all its digits.
 cdef double SCORE_MOST = 1e15
 cdef double[16] TENS
 for _place in range(16):
@@ -19,7 +19,7 @@ for _place in range(16):
 
 
 cdef inline bint is_whole(double score) noexcept nogil:
-    """Say whether a score is answered as an integer is."""
+    """Return whether a score is formatted as an integer."""
     return -SCORE_MOST < score < SCORE_MOST and <double><int64_t>score == score and (score != 0 or not signbit(score))
 
 
@@ -36,7 +36,7 @@ cdef int add_score(double score, Output* out) except -1:
 
 
 cdef int answer_score(Engine engine, double score, Output* out) except -1:
-    """Answer a score: in RESP2 a bulk string, else a double."""
+    """Reply with a score: a bulk string in RESP2, a double in RESP3."""
     cdef char* text
     if not engine.resp3:
         return add_score(score, out)
@@ -51,7 +51,7 @@ cdef int answer_score(Engine engine, double score, Output* out) except -1:
 
 
 cdef bint to_score(const char* text, size_t size, double* score) except -1:
-    """Read a plain decimal number; False for whatever else may be one."""
+    """Parse a simple decimal number. Return False for any other form."""
     cdef char[SCORE_MAX_BYTES] whole
     cdef int64_t digits = 0
     cdef int behind = 0, count = 0
@@ -72,7 +72,7 @@ cdef bint to_score(const char* text, size_t size, double* score) except -1:
     if not count:
         return False
     if digits <= 1LL << 53 and count <= 18 and behind < 16:
-        # Both are exact, and so is what the division makes of them.
+        # Both operands are exact, so the quotient is correctly rounded.
         score[0] = <double>digits / TENS[behind]
         if negative:
             score[0] = -score[0]
@@ -84,7 +84,7 @@ cdef bint to_score(const char* text, size_t size, double* score) except -1:
 
 
 cdef int load_members(Packed* value, Member* members) noexcept nogil:
-    """Read all members of a sorted set, the lowest first; return how many there are."""
+    """Read all members of a packed sorted set in ascending order. Return their number."""
     cdef int count = 0
     while value.count:
         next_text(value, &members[count].text)
@@ -94,7 +94,7 @@ cdef int load_members(Packed* value, Member* members) noexcept nogil:
 
 
 cdef int place_of_member(Member* members, int count, Argument* wanted) noexcept nogil:
-    """Return how many members come before one; -1 where it is not there."""
+    """Return a member's index, or -1 if it is absent."""
     cdef int place
     for place in range(count):
         if is_same(&members[place].text, wanted):
@@ -220,7 +220,7 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, Making* made,
 
 
 cdef void cut_members(Making* made, Member* members, Span* span) noexcept nogil:
-    """Take out the members of a range that is not empty."""
+    """Remove a non-empty range of members."""
     cdef Argument* last = &members[span.end - 1].text
     cdef size_t begin = start_of(made, &members[span.begin].text)
     splice(made, begin, last.at - made.at + last.size + SCORE_BYTES - begin, NULL)
@@ -228,13 +228,13 @@ cdef void cut_members(Making* made, Member* members, Span* span) noexcept nogil:
 
 
 cdef struct Adding:
-    # What ZADD is to do, and where its scores begin.
+    # The options of ZADD, and the index of its first score.
     bint new_only, old_only, greater, less, counts_changed, sums
     int at
 
 
 cdef bint read_adding(Request* request, Argument* a, Adding* adding) noexcept nogil:
-    """Read ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …`` up to the scores; False where that is for Python."""
+    """Parse the options of ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``. Return False to fall back to Python."""
     cdef int count = request.count, at = 2
     memset(adding, 0, sizeof(Adding))
     while at < count:
@@ -260,7 +260,7 @@ cdef bint read_adding(Request* request, Argument* a, Adding* adding) noexcept no
 
 
 cdef inline bint is_wanted(Adding* adding, double score, double before) noexcept nogil:
-    """Say whether a member that is there gets another score."""
+    """Return whether the options allow updating an existing member's score."""
     return not adding.new_only and not (adding.less and score >= before) and not (adding.greater and score <= before)
 
 
@@ -308,7 +308,7 @@ cdef int answer_added(
 
 
 cdef bint find_score(Making* made, Argument* member, double* score) noexcept nogil:
-    """Find a member's score; False where it is not there."""
+    """Find a member's score. Return False if it is absent."""
     cdef Packed value
     cdef Argument found
     view(made, &value)
@@ -321,7 +321,7 @@ cdef bint find_score(Making* made, Argument* member, double* score) noexcept nog
 
 
 cdef bint take_member(Making* made, Argument* member, double* score) noexcept nogil:
-    """Take a member out; False where it is not there."""
+    """Remove a member. Return False if it is absent."""
     cdef Packed value
     cdef Argument found
     view(made, &value)
@@ -336,7 +336,7 @@ cdef bint take_member(Making* made, Argument* member, double* score) noexcept no
 
 
 cdef bint put_member(Making* made, Argument* member, double score) noexcept nogil:
-    """Put in a member that is not there; False where there is no room."""
+    """Insert a new member in order. Return False if it does not fit."""
     cdef Packed value
     cdef Argument found
     cdef double other
