@@ -1,4 +1,4 @@
-# Packed encoding: small lists, sets, sorted sets and hashes, stored inline in the record. The counterpart of Redis' listpack.
+# Packed encoding of small lists, sets, sorted sets and hashes, stored inline in the record. The counterpart of Redis' listpack.
 #
 # - It is also the wire and disk encoding: a type code, then a MessagePack array.
 # - Lookups are linear scans. Writes edit a copy in a `PackedBuilder` and store that.
