@@ -1,1 +1,1 @@
-"""Twisted adapters: the doors for clients and peers."""
+"""Twisted networking: the client port, node-to-node links, TLS, authentication and the event loop."""

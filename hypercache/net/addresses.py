@@ -1,4 +1,4 @@
-"""Cluster addresses as text: ``host:port`` and ``[v6]:port``."""
+"""Parsing and formatting of addresses: ``host:port`` and ``[v6]:port``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES
 
 ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-"""Where a port listens that takes connections at all of the machine's addresses."""
+"""The wildcard addresses, which listen on all interfaces."""
 
 _NOT_IN_HOSTS: Final = frozenset(" /@,=")
 
@@ -23,10 +23,10 @@ class RelayedAddress(NamedTuple):
 
 
 def parse_address(text: str, *, lowest_port: int = 1) -> tuple[str, int]:
-    """Return host and port; to listen, port 0 means any.
+    """Return the host and port. A listener passes ``lowest_port=0`` to allow port 0, meaning any free port.
 
     Raises:
-        ConfigurationError: the text is no address.
+        ConfigurationError: the text is not an address.
     """
     host, colon, port = text.strip().rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -39,12 +39,12 @@ def parse_address(text: str, *, lowest_port: int = 1) -> tuple[str, int]:
 
 
 def advertised_address(setting: str, port: int, what: str) -> str:
-    """Return where others are told to reach a port, as text.
+    """Return the address that a port advertises to clients or peers.
 
-    ``setting`` is HOST:PORT, or HOST alone for the ``port`` that is listened on; ``what`` is its name, for the error.
+    ``setting`` is HOST:PORT, or only HOST to use the listening ``port``. ``what`` names the setting in errors.
 
     Raises:
-        ConfigurationError: it is nothing of that, or no place that anybody could connect to.
+        ConfigurationError: the setting has neither form, or is not an address that can be connected to.
     """
     text = setting.strip()
     try:
@@ -61,7 +61,7 @@ def advertised_address(setting: str, port: int, what: str) -> str:
 
 
 def names_port(setting: str) -> bool:
-    """Say whether an advertised address has a port, and not a host alone."""
+    """Return whether an advertised address includes a port."""
     try:
         parse_address(setting)
     except ConfigurationError:
@@ -78,5 +78,5 @@ def _is_ipv6(host: str) -> bool:
 
 
 def format_address(host: str, port: int) -> str:
-    """Return an address as text."""
+    """Return ``host:port``, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,4 +1,4 @@
-"""Where a port listens: a Twisted endpoint string, a bare port, HOST:PORT, or ``off``."""
+"""Parsing of listen settings: a Twisted endpoint string, a port number, HOST:PORT, or ``off``."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from hypercache.net.addresses import ANYWHERE, parse_address
 
 OFF: Final = "off"
 _LOOPBACK_NAMES: Final = frozenset(("localhost", "localhost.localdomain", "ip6-localhost"))
-_KINDS: Final = ("tcp", "tcp6", "ssl", "unix", "systemd", "tls")
-_WAYS: Final = "write a port, HOST:PORT, a Twisted endpoint string such as tcp:6379:interface=127.0.0.1, or off"
+_ENDPOINT_TYPES: Final = ("tcp", "tcp6", "ssl", "unix", "systemd", "tls")
+_USAGE: Final = "write a port, HOST:PORT, a Twisted endpoint string such as tcp:6379:interface=127.0.0.1, or off"
 
 
 def endpoint_string(setting: str, what: str) -> str | None:
-    """Return a Twisted endpoint string, None where the port is off. ``what`` is the setting's name, for the error.
+    """Convert a listen setting to a Twisted endpoint string, or None for ``off``. ``what`` names the setting in errors.
 
     Raises:
-        ConfigurationError: it is nothing of that.
+        ConfigurationError: the setting is not a valid listen address.
     """
     text = setting.strip()
     if text.lower() == OFF:
         return None
     kind, _, rest = text.partition(":")
-    if kind not in _KINDS:
+    if kind not in _ENDPOINT_TYPES:
         text = _tcp(text, kind, rest, f"{what} = {setting!r} is no place to listen")
     elif kind == "unix":
         text = f"unix:{at_home(rest)}"
@@ -38,8 +38,8 @@ def endpoint_string(setting: str, what: str) -> str | None:
     return text
 
 
-def _tcp(text: str, host: str, port: str, complaint: str) -> str:
-    """Return the endpoint string of a bare port (loopback), or of HOST:PORT; no host or ``*`` is every address, as elsewhere."""
+def _tcp(text: str, host: str, port: str, error_prefix: str) -> str:
+    """Convert a port number (loopback) or HOST:PORT to an endpoint string. An empty host or ``*`` means all interfaces."""
     if text.isdecimal():
         text = f"127.0.0.1:{text}"
     elif port and host in ("", "*"):
@@ -48,19 +48,19 @@ def _tcp(text: str, host: str, port: str, complaint: str) -> str:
         host, number = parse_address(text, lowest_port=0)
     except ConfigurationError:
         port = text.rpartition(":")[2]
-        reason = "a port is at most 65535" if port.isdecimal() and int(port) > 65535 else _WAYS
-        raise ConfigurationError(f"{complaint}; {reason}") from None
+        reason = "a port is at most 65535" if port.isdecimal() and int(port) > 65535 else _USAGE
+        raise ConfigurationError(f"{error_prefix}; {reason}") from None
     escaped = host.replace(":", "\\:")
     return f"{'tcp6' if ':' in host else 'tcp'}:{number}:interface={escaped}"
 
 
 def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
-    """Return where a port listens as an `IStreamServerEndpoint`, None where it is off.
+    """Return the `IStreamServerEndpoint` for a listen setting, or None for ``off``.
 
-    ``what`` is the setting's name, for the error.
+    ``what`` names the setting in errors.
 
     Raises:
-        ConfigurationError: Twisted knows no such place.
+        ConfigurationError: the setting is not a valid endpoint.
     """
     endpoint = endpoint_string(setting, what)
     if endpoint is None:
@@ -72,18 +72,18 @@ def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
     try:
         return serverFromString(reactor, endpoint)
     except Exception as error:
-        raise ConfigurationError(f"{what} = {setting!r} is no place to listen ({error}); {_WAYS}") from error
+        raise ConfigurationError(f"{what} = {setting!r} is no place to listen ({error}); {_USAGE}") from error
 
 
 def port_asked(endpoint: str) -> int:
-    """Return the number of the port that an endpoint string asks for; 0 for any, and where it names none."""
+    """Return the port number in an endpoint string; 0 if it has none or requests any free port."""
     kind, _, rest = endpoint.partition(":")
     port = rest.partition(":")[0].removeprefix("port=")
     return int(port) if kind in ("tcp", "tcp6", "ssl", "tls") and port.isdecimal() else 0
 
 
 def are_one_place(endpoint: str, other: str) -> bool:
-    """Say whether only one of two endpoint strings can be listened at."""
+    """Return whether two endpoint strings conflict, so that only one of them can be bound."""
     port, hosts = port_asked(endpoint), {_interface(endpoint), _interface(other)}
     if not port:
         return endpoint == other and endpoint.startswith("unix:")
@@ -91,7 +91,7 @@ def are_one_place(endpoint: str, other: str) -> bool:
 
 
 def is_loopback(endpoint: str) -> bool:
-    """Say whether an endpoint string can be reached from this machine alone."""
+    """Return whether an endpoint is reachable only from this machine."""
     if endpoint.startswith("unix:"):
         return True
     host = _interface(endpoint)
@@ -100,7 +100,7 @@ def is_loopback(endpoint: str) -> bool:
 
 
 def _interface(endpoint: str) -> str:
-    """Return the host in an endpoint string; empty where it names none."""
+    """Return the host in an endpoint string; empty if it has none."""
     for option in endpoint.replace("\\:", "\0").split(":"):
         name, _, value = option.partition("=")
         if name == "interface":
@@ -109,7 +109,7 @@ def _interface(endpoint: str) -> str:
 
 
 def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Return a host as an IP address, None where it is a name."""
+    """Parse a host as an IP address; None if it is a host name."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Heartbeat: answered with its own timestamp."""
+"""Handler for Heartbeat messages."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ if TYPE_CHECKING:
 _NS_PER_MS: Final = 1_000_000
 
 
-def _nobody(node_id: int, now_ms: int) -> None:
-    """Nobody wants to know what the time is elsewhere."""
+def _ignore_clock(node_id: int, now_ms: int) -> None:
+    """Ignore the peer's clock; the default callback."""
 
 
 @implementer(IMessageHandler)
 class HeartbeatHandler:
-    """Answers Heartbeat. ``clock_heard`` is called with the sender's id and its time in Unix milliseconds."""
+    """Responds to Heartbeat. ``on_peer_clock`` is called with the sender's node id and its time in Unix milliseconds."""
 
     message_type = Heartbeat.TYPE
     requires_auth = True
 
-    def __init__(self, clock_heard: Callable[[int, int], None] = _nobody) -> None:
-        self._clock_heard = clock_heard
+    def __init__(self, on_peer_clock: Callable[[int, int], None] = _ignore_clock) -> None:
+        self._on_peer_clock = on_peer_clock
 
     def handle(self, context: PeerContext, message: Heartbeat) -> HeartbeatResponse | GenericError:
-        """Return the timestamp that came."""
+        """Echo the heartbeat's timestamp."""
         refusal = impostor(context.link, message.node_id)
         if refusal is not None:
             return refusal
-        self._clock_heard(message.node_id, message.timestamp // _NS_PER_MS)
+        self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
         return HeartbeatResponse(message.timestamp, Status.SUCCESS)

@@ -1,4 +1,4 @@
-"""How long things took: a histogram of fixed buckets, so that its size does not grow with what it has seen."""
+"""Latency histogram with fixed buckets and constant memory."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from hypercache.core import COMPILED
 from hypercache.limits import LATENCY_BOUNDS_SECONDS
 
 BOUNDS_SECONDS: Final = LATENCY_BOUNDS_SECONDS
-"""Where the buckets end, the bound included."""
+"""The inclusive upper bounds of the buckets."""
 
 PERCENTILES: Final = {"p50": 500, "p90": 900, "p99": 990, "p999": 999}
-"""What is told of each histogram: names, and shares in thousandths."""
+"""The reported percentiles: name and quantile in thousandths."""
 
 
 class PlainDurations:
-    """What is kept of durations, in seconds; `hypercache/core/peers/histogram.pxi` has the same.
+    """Histogram of durations in seconds. `hypercache/core/peers/histogram.pxi` is the compiled equivalent.
 
     Attributes:
-        counts: how many were as long as each of `BOUNDS_SECONDS`, and longer than the one before; at last those beyond all.
-        average_seconds: the running average that `_latency_ms` tells: each duration counts half, those before it the other half.
-        slowest_seconds, total_seconds: the longest, and all together.
+        counts: the count per bucket of `BOUNDS_SECONDS`, followed by an overflow bucket.
+        average_seconds: the exponential moving average with weight 0.5, reported as `_latency_ms`.
+        slowest_seconds, total_seconds: the maximum and the sum.
     """
 
     __slots__ = ("average_seconds", "counts", "slowest_seconds", "total_seconds")
@@ -31,7 +31,7 @@ class PlainDurations:
         self.average_seconds = self.slowest_seconds = self.total_seconds = 0.0
 
     def record(self, seconds: float, count: int = 1) -> None:
-        """Record ``count`` durations of as many seconds each; those below 0, of a clock that was set back, count as 0."""
+        """Record ``count`` samples of one duration. A negative duration, caused by a clock step, counts as 0."""
         seconds = max(seconds, 0.0)
         self.counts[bisect_left(BOUNDS_SECONDS, seconds)] += count
         self.total_seconds += seconds * count
@@ -47,37 +47,37 @@ else:
 
 
 class Latency(Durations):
-    """Durations, and what is told of them."""
+    """Latency histogram with percentile queries."""
 
     __slots__ = ()
 
     @property
     def count(self) -> int:
-        """How many durations there were."""
+        """The number of samples."""
         return sum(self.counts)
 
     def percentile(self, thousandths: int) -> float:
-        """Return a duration, in seconds, that so many thousandths of all did not exceed; 0 where there was none.
+        """Return the quantile ``thousandths / 1000`` in seconds; 0 if there are no samples.
 
-        It is where a bucket ends, or the slowest of all: never less than the exact figure, and, where that is above the first
-        bound, 1.28 times as much at most.
+        The result is a bucket's upper bound or the maximum. It is never below the exact value and, above the first bucket, at most
+        1.28 times that value.
         """
         rank = -(-self.count * thousandths // 1000)
-        passed = 0
+        total = 0
         for bound, count in zip(BOUNDS_SECONDS, self.counts, strict=False):
-            passed += count
-            if passed >= rank:
+            total += count
+            if total >= rank:
                 return min(bound, self.slowest_seconds)
         return self.slowest_seconds
 
     def cumulative(self, bounds: tuple[float, ...]) -> list[int]:
-        """Return how many were not longer than each bound. These are some of `BOUNDS_SECONDS`, ascending."""
+        """Return the cumulative count at each of ``bounds``, an ascending subset of `BOUNDS_SECONDS`."""
         counts = self.counts
-        found: list[int] = []
-        passed = begin = 0
+        result: list[int] = []
+        total = begin = 0
         for bound in bounds:
             end = bisect_left(BOUNDS_SECONDS, bound) + 1
-            passed += sum(counts[begin:end])
-            found.append(passed)
+            total += sum(counts[begin:end])
+            result.append(total)
             begin = end
-        return found
+        return result

@@ -1,4 +1,4 @@
-"""Of many failures that strangers can cause, the log gets the first; all are counted elsewhere."""
+"""Log rate limiter for errors that any remote host can trigger. Metrics still count every error."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ if TYPE_CHECKING:
 
 
 class FloodGate:
-    """Lets `REPORTS_MAX_COUNT` reports into the log within `REPORTS_SECONDS`, and then one that says that more are left out.
+    """Logs at most `REPORTS_MAX_COUNT` lines per `REPORTS_SECONDS`, then one line saying that more are suppressed.
 
     Args:
-        what: names the failures, for that last report: ``TLS failures of cluster_tls``.
+        what: describes the errors in that last line, such as ``TLS failures of cluster_tls``.
     """
 
-    __slots__ = ("_clock", "_count", "_end", "_log", "_what")
+    __slots__ = ("_clock", "_count", "_log", "_what", "_window_end")
 
     def __init__(self, log: Logger, clock: Any, what: str) -> None:
         self._log = log
         self._clock = clock
         self._what = what
         self._count = 0
-        self._end: float = 0.0
+        self._window_end: float = 0.0
 
     def error(self, text: str, /, **values: Any) -> None:
-        """Log an error, unless there are too many."""
+        """Log an error, unless the limit is reached."""
         if self._admits():
             self._log.error(text, **values)
 
     def warn(self, text: str, /, **values: Any) -> None:
-        """Log a warning, unless there are too many; the arguments are those of `error`."""
+        """Log a warning, unless the limit is reached."""
         if self._admits():
             self._log.warn(text, **values)
 
     def _admits(self) -> bool:
         now = self._clock.seconds()
-        if now >= self._end:
-            self._end = now + REPORTS_SECONDS
+        if now >= self._window_end:
+            self._window_end = now + REPORTS_SECONDS
             self._count = 0
         self._count += 1
         if self._count == REPORTS_MAX_COUNT + 1:

@@ -1,4 +1,4 @@
-"""What a node counts and times of the cluster protocol: by message type, and of its links (docs/reference/metrics.md)."""
+"""Metrics of the cluster protocol: counters and latencies per message type, and link counters (docs/reference/metrics.md)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class LinkCounters:
-    """What is counted of all links: each counter is declared here, with what it counts, and shown wherever figures are."""
+    """Counters summed over all links. Each is declared here with its help text and appears in every metrics output."""
 
     auth_failures: Annotated[int, "Peers that did not prove who they are."] = 0
     deadlines_missed: Annotated[int, "Requests that were not answered in time."] = 0
@@ -35,17 +35,17 @@ class LinkCounters:
 LINK_COUNTERS: Final[dict[str, str]] = {
     name: hint.__metadata__[0] for name, hint in get_type_hints(LinkCounters, include_extras=True).items()
 }
-"""The names of the counters, and what they count."""
+"""The help text of each counter, by name."""
 
 
 class Meter:
-    """The figures of one message type.
+    """The metrics of one message type.
 
     Attributes:
-        sent, received: counts.
-        errors: how many received could not be served; of GenericError, how many were received.
-        round_trips: how long requests of this type took, from sending one until its answer was read.
-        handling: how long it took here to handle messages of this type, until their answers were ready.
+        sent, received: message counts.
+        errors: received messages that could not be handled. For GenericError, the number received.
+        round_trips: the time from sending a request of this type to reading its response.
+        handling: the local time from receiving a message of this type until its response is ready.
     """
 
     __slots__ = ("errors", "handling", "received", "round_trips", "sent")
@@ -57,43 +57,44 @@ class Meter:
         self.round_trips = Latency()
         self.handling = Latency()
 
-    def handled(self, count: int, seconds: float, later: int = 0) -> None:
-        """Record that a run of messages came; the handling of each counts as the average of the run.
+    def handled(self, count: int, seconds: float, deferred: int = 0) -> None:
+        """Record a batch of received messages. Each counts with the batch's average handling time.
 
         Args:
-            count: how many.
-            seconds: how long they took together.
-            later: how many of them have answers that are not ready; `took` is called for each when it is.
+            count: the number of messages.
+            seconds: their total handling time.
+            deferred: how many have deferred responses. The caller records each of those with `took`.
         """
         self.received += count
-        if count > later:
-            self.handling.record(seconds / count, count - later)
+        if count > deferred:
+            self.handling.record(seconds / count, count - deferred)
 
     def took(self, seconds: float) -> None:
-        """Record how long it took until the answer to one message was ready, where that came later."""
+        """Record the handling time of a message whose response was deferred."""
         self.handling.record(seconds)
 
 
 class MessageMetrics(LinkCounters):
-    """The figures of all types, and the counters of all links."""
+    """The metrics of all message types, and the link counters."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
         self._meters: defaultdict[int, Meter] = defaultdict(Meter)
-        # Returns the figures of a type; without a step in Python, since it is asked for each message.
+        # Returns the `Meter` of a type. It is called per message, so it is a C method instead of a Python function.
         self.meter = self._meters.__getitem__
 
     def __iter__(self) -> Iterator[tuple[str, Meter]]:
-        """Yield the figures of each type that was sent or received, under the name of its class."""
+        """Yield the class name and `Meter` of each type that was sent or received."""
         for message_type, meter in sorted(self._meters.items()):
             cls = self._schema.by_type(message_type)
             yield cls.__name__ if cls is not None else f"Unknown_{message_type:02x}", meter
 
     def message_stats(self) -> dict[str, int | float]:
-        """Return the figures of each type, ``Heartbeat_sent`` for one.
+        """Return the metrics of each type, with keys such as ``Heartbeat_sent``.
 
-        There are ``_sent``, ``_received``, ``_errors``, ``_latency_ms`` (the running average of round trips) and ``_handling_ms``
-        (that of handling what was received). Both have ``_latency_p50_ms``, ``_p90``, ``_p99``, ``_p999`` and ``_slowest``, too.
+        The suffixes are ``_sent``, ``_received``, ``_errors``, ``_latency_ms`` (moving average of round trips) and ``_handling_ms``
+        (moving average of handling times). Both times also have ``_p50_ms``, ``_p90_ms``, ``_p99_ms``, ``_p999_ms`` and
+        ``_slowest_ms``.
         """
         stats: dict[str, int | float] = {}
         for name, meter in self:
@@ -108,11 +109,11 @@ class MessageMetrics(LinkCounters):
         return stats
 
     def link_stats(self) -> dict[str, int]:
-        """Return the counters of all links by their names."""
+        """Return the link counters by name."""
         return {name: getattr(self, name) for name in LINK_COUNTERS}
 
     def get_stats(self) -> dict[str, int | float]:
-        """Return all figures: `message_stats` and `link_stats`."""
+        """Return `message_stats` and `link_stats` combined."""
         return self.message_stats() | self.link_stats()
 
 

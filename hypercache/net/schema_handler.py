@@ -1,4 +1,4 @@
-"""SchemaRequest: answered by the declarations of all messages understood here, plug-ins' included."""
+"""Handler for SchemaRequest, which returns the declarations of all known messages, including those of plug-ins."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class SchemaHandler:
-    """Answers SchemaRequest."""
+    """Responds to SchemaRequest with a precomputed response."""
 
     message_type = SchemaRequest.TYPE
     requires_auth = True
 
     def __init__(self, schema: Schema) -> None:
-        answer = SchemaResponse(json.dumps(schema.document(), separators=(",", ":")))
-        length = len(answer.encode_payload())
-        self._answer: SchemaResponse | GenericError = answer
+        response = SchemaResponse(json.dumps(schema.document(), separators=(",", ":")))
+        length = len(response.encode_payload())
+        self._answer: SchemaResponse | GenericError = response
         if length > SMALL_FRAME_BYTES:
-            # No peer accepts a longer answer of that type.
+            # Peers reject a larger message of this type.
             self._answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, SMALL_FRAME_BYTES, f"the schema is {length} bytes long")
 
     def handle(self, context: PeerContext, message: SchemaRequest) -> SchemaResponse | GenericError:

@@ -1,4 +1,4 @@
-"""What a plug-in's handlers may use of the node that they run in."""
+"""The node services that are available to a plug-in's message handlers."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ class Services(msgspec.Struct, frozen=True):
     """The services of one node.
 
     Attributes:
-        settings: how it is set up.
-        node_id: its id.
-        keyspace: its stores.
-        metrics: its figures of the cluster protocol.
-        clock: the reactor: ``seconds()`` and ``callLater``.
-        wall: returns Unix seconds.
-        links: returns the links to the members that can be reached.
-        request: sends a message to the member of a node id, again where that is safe (`hypercache.net.peers.retry`), and returns a
-            Deferred of the answer, which fails with a RequestError.
-        tracer: makes the child contexts of what a handler sends on.
+        settings: the node's configuration.
+        node_id: the node's id.
+        keyspace: the node's stores.
+        metrics: the metrics of the cluster protocol.
+        clock: the reactor, for ``seconds()`` and ``callLater``.
+        wall: returns the Unix time in seconds.
+        links: returns the links to all reachable members.
+        request: sends a request to the member with a given node id, retrying if that is safe (`hypercache.net.peers.retry`).
+            Returns a Deferred that fires with the response or fails with a RequestError.
+        tracer: creates child trace contexts for the requests that a handler sends.
     """
 
     settings: Settings

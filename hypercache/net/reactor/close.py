@@ -1,4 +1,4 @@
-"""Ends a connection at once and in order, where Twisted's own way to end one at once has the kernel reset it."""
+"""Immediate connection close with a FIN. Twisted's `abortConnection` sends a RST instead."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from twisted.python.failure import Failure
 
 
 def hang_up(transport: Any) -> None:
-    """Close a connection without waiting for its other side.
+    """Close a connection without waiting for the peer.
 
-    What the kernel has taken still arrives, and the end of file behind it, whether the other side reads now or later; what waits
-    for room is dropped. The other side can see the end before anybody is answered who asked for it.
+    Data that is already in the kernel's buffer is delivered, followed by EOF, even if the peer reads later. Data queued in Twisted
+    is dropped. The peer can see the EOF before the client that requested the close gets its reply.
     """
     connection: Any = transport
     while isinstance(connection, ProtocolWrapper):
@@ -24,10 +24,10 @@ def hang_up(transport: Any) -> None:
     if not isinstance(connection, tcp.Connection) or not connection.connected:
         transport.abortConnection()
         return
-    # Whoever ends a connection first says how: what the abort puts off comes too late to reset it.
+    # The first `connectionLost` call decides how the socket closes, so schedule a clean one before the abort's reset.
     reactor: Any = connection.reactor
     reactor.callLater(0, connection.connectionLost, Failure(CONNECTION_DONE))
-    # TLS says goodbye first.
+    # Through the outer transport, so that TLS sends its close_notify first.
     transport.abortConnection()
     with suppress(OSError):
         connection.socket.shutdown(socket.SHUT_RDWR)

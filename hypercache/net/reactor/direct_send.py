@@ -1,4 +1,4 @@
-"""TCP connections that send at once, where a reactor would have them wait for its next turn with two system calls."""
+"""TCP connections that write to the socket immediately, which saves a reactor iteration and two system calls."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 class DirectSend(tcp.Connection):
-    """A TCP connection whose first send is direct.
+    """A TCP connection that tries a direct ``send`` before it queues data.
 
     Attributes:
-        is_drained: whether Twisted has nothing queued, so that data may be written to the socket itself. It follows the public
+        is_drained: whether Twisted has nothing queued, so that data may be written to the socket directly. It follows the public
             `startWriting` and `stopWriting`, because Twisted's buffers are private.
     """
 
@@ -34,7 +34,7 @@ class DirectSend(tcp.Connection):
         super().startWriting()
 
     def stopWriting(self) -> None:
-        """Stop waiting for that."""
+        """Stop waiting for the socket to become writable."""
         self.is_drained = not self._always_queues
         super().stopWriting()
 
@@ -47,14 +47,14 @@ class DirectSend(tcp.Connection):
         self._always_queues, self.is_drained = True, False
 
     def write(self, data: bytes) -> None:
-        """Send at once where nothing is queued, queue what the kernel does not take."""
-        # A pull producer is asked for more when the queue has emptied, so it must pass through the queue.
+        """Send directly if nothing is queued, and queue any bytes that the kernel does not accept."""
+        # A pull producer is resumed only when the queue drains, so its data must go through the queue.
         direct = self.producer is None or self.streamingProducer
         if data and self.connected and direct and self.is_drained and not self.TLS and not self.disconnecting:
             try:
                 sent = self.socket.send(data)
             except OSError:
-                # The ordinary path meets the same error and knows what to do about it.
+                # Twisted's write path will get the same error and handle it.
                 sent = 0
             if sent == len(data):
                 return
@@ -63,7 +63,7 @@ class DirectSend(tcp.Connection):
         super().write(data)
 
     def doRead(self) -> ConnectionDone | ConnectionLost | None:  # type: ignore[override]
-        """Read what is there, once; return why the connection ends, if it does."""
+        """Read from the socket once. Return the reason if the connection has ended."""
         try:
             data = self.socket.recv(self.bufferSize)
         except BlockingIOError:
@@ -76,27 +76,27 @@ class DirectSend(tcp.Connection):
         return None
 
     def writeSequence(self, pieces: Iterable[bytes]) -> None:
-        """Do as `write` with all pieces at once."""
+        """Join the chunks and `write` them."""
         self.write(b"".join(pieces))
 
 
 class DirectClient(DirectSend, tcp.Client):
-    """A client's side of such a connection."""
+    """The client side of a `DirectSend` connection."""
 
 
 class DirectConnector(tcp.Connector):
-    """Makes a `DirectClient`."""
+    """Connector that creates a `DirectClient`."""
 
     def _makeTransport(self) -> DirectClient:
         return DirectClient(self.host, self.port, self.bindAddress, self, self.reactor)
 
 
 class Direct:
-    """Stands in for a reactor when connections are made; what it has no part in goes to the real one."""
+    """Reactor proxy whose outgoing TCP connections use `DirectSend`. Other calls go to the wrapped reactor."""
 
     def __init__(self, reactor: PosixReactorBase) -> None:
         self._reactor = reactor
-        # Endpoints choose their ways by what a reactor provides.
+        # Endpoints check which interfaces the reactor provides.
         directlyProvides(self, providedBy(reactor))
 
     def __getattr__(self, name: str) -> Any:
@@ -110,12 +110,12 @@ class Direct:
         timeout: float = 30,
         bindAddress: Any = None,  # noqa: N803 - IReactorTCP's name
     ) -> IConnector:
-        """Connect as the real reactor does, with a connection that sends at once."""
+        """Connect with a `DirectClient` transport."""
         connector = DirectConnector(host, port, factory, timeout, bindAddress, self._reactor)
         connector.connect()
         return connector
 
 
 def direct(reactor: Any) -> Any:
-    """Return what connects so, where the reactor's connections are sockets of the system; else the reactor itself."""
+    """Wrap a reactor in `Direct` if it uses OS sockets; return any other reactor unchanged."""
     return Direct(reactor) if isinstance(reactor, PosixReactorBase) else reactor

@@ -1,11 +1,12 @@
-"""All TCP and Unix connections of a node behind one reader of the reactor, and a first send without a detour.
+"""Reactor wrapper that serves all TCP and Unix sockets of a node from its own epoll instance.
 
-A reactor calls each ready socket within a logging context, and a transport's write waits for the next turn with two system
-calls of registration. At one request a read that is half of what a request costs. `LeanReactor` has an epoll of its own, whose
-descriptor is a single reader of the real reactor: when it is ready, all sockets that are get their turn in one tight loop.
-`LeanServer` and `DirectClient` send at once where nothing is queued. What is put off for no time while they are served, and what
-other threads hand over, runs at the end of that same turn: each hop would cost a turn of the real reactor and its system calls.
-Everything else (buffering, producers, TLS, closing) stays Twisted's.
+Twisted calls each ready socket inside a logging context, and defers each write to the next iteration at the cost of two
+``epoll_ctl`` calls. Without pipelining, that is half the cost of a request. `LeanReactor` registers its own epoll descriptor as a
+single reader of the wrapped reactor, and serves all ready sockets in one tight loop. `LeanServer` and `DirectClient` write directly
+if nothing is queued.
+
+Zero-delay calls scheduled during an iteration, and calls from other threads, run within the same iteration. Each would otherwise
+cost an iteration of the wrapped reactor and its system calls. Buffering, producers, TLS and closing remain Twisted's.
 """
 
 from __future__ import annotations
@@ -40,19 +41,23 @@ if TYPE_CHECKING:
     from twisted.internet.protocol import ClientFactory, ServerFactory
 
 EVENTS_PER_TURN: Final = 512
-"""How many sockets are served before timers and other readers get their turn."""
+"""The maximum number of socket events handled before timers and other readers run."""
 ROUNDS_PER_TURN: Final = 4
-"""How often what is put off by what was put off runs within one turn, before it has to wait for the next."""
+"""The maximum depth of nested zero-delay calls in one iteration. Deeper calls run in the next one."""
 JOINED_SECONDS: Final = 0.005
-"""While requests are closer together than this, the loop waits for the next one itself: an iteration of the real reactor costs as
-much as five requests."""
+"""While requests arrive at shorter intervals than this, the loop waits for the next one itself.
+
+One iteration of the wrapped reactor costs as much as 5 requests.
+"""
 SHARED_TURN_SECONDS: Final = 0.0002
-"""How long the loop may keep the thread if the real reactor has, or may have, other work that the loop cannot see."""
+"""How long the loop may keep the thread if the wrapped reactor has, or may have, work that the loop cannot see."""
 LONG_TURN_SECONDS: Final = 0.1
-"""How long a turn may be where the real reactor has nothing to watch. The kernel sets a timer that is nearer than its own
-next tick anew for each wait, which costs a fifth of a request."""
+"""The maximum length of an iteration if the wrapped reactor has no sockets of its own.
+
+A timeout shorter than the kernel's next tick makes the kernel reprogram its timer for each wait, which costs 20% of a request.
+"""
 _ACCEPTED_MAX_COUNT: Final = 32
-"""New connections that a port takes in a turn."""
+"""The maximum number of connections that a port accepts per iteration."""
 
 _POSIX: Final[Any] = PosixReactorBase
 
@@ -60,11 +65,11 @@ _log = Logger()
 
 
 class LeanServer(DirectSend, tcp.Server):
-    """A server's side of a TCP connection whose first send is direct."""
+    """The server side of a `DirectSend` TCP connection."""
 
 
 class LeanUnixServer(DirectSend, unix.Server):
-    """The same for a Unix socket, which can also pass file descriptors."""
+    """The server side of a `DirectSend` Unix connection, which can also pass file descriptors."""
 
     doRead = unix.Server.doRead
 
@@ -80,26 +85,26 @@ class LeanPort(tcp.Port):
     transport = LeanServer
 
     def doRead(self) -> None:
-        """Take some of those that wait: who is refused holds a descriptor until the next turn, and there must be some left."""
+        """Accept a limited batch. A rejected client holds a descriptor until the next iteration, so some must stay free."""
         self.numberAccepts = min(self.numberAccepts, _ACCEPTED_MAX_COUNT)
         super().doRead()
 
 
 @implementer(IReactorFDSet, IReadDescriptor)
 class LeanReactor:
-    """Stands in for a reactor; what it has no part in goes to the real one.
+    """Reactor wrapper with its own epoll loop. Calls that it does not implement go to the wrapped reactor.
 
     Args:
-        alone: whether the process runs nothing but this role. While requests keep coming and the real reactor has no sockets of
+        alone: whether the process runs nothing but this role. While requests keep coming and the wrapped reactor has no sockets of
             its own, the loop then keeps the thread until the next timer is due.
 
     Attributes:
-        ends_turns: what is put off for no time while sockets are served runs when they all are.
-        alone: as given.
-        began: when it was made, by its own clock.
-        rest: whether the process rests; whatever is read may end that.
-        door: serves clients' connections in compiled code, those that it was given; None where there is none.
-        on_failure: called if the loop has failed for good and closes all its sockets.
+        ends_turns: zero-delay calls scheduled while sockets are served run at the end of the same iteration.
+        alone: see the argument.
+        began: the reactor time of construction.
+        rest: the idle detector. Any read may end the idle state.
+        door: the compiled event loop, which serves the connections registered with it; None without the compiled core.
+        on_failure: called if the loop fails permanently, before it closes all its sockets.
     """
 
     ends_turns = True
@@ -108,12 +113,12 @@ class LeanReactor:
         warn_of_missing_internals(reactor)
         self._reactor = reactor
         self.alone = alone
-        # It is asked for with each request: `__getattr__` would be the dearest part of that.
+        # Bound here because it is called per request, and `__getattr__` would dominate the cost of the call.
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
         self.rest = Rest(self)
         self._epoll = select.epoll()
-        # What the real reactor reads for its own sake; None if the loop must never keep the thread for long.
+        # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
         self.door = door_of(self._epoll.fileno(), alone=not self._is_shared)
@@ -123,22 +128,22 @@ class LeanReactor:
         self._has_failed = False
         self._masks: dict[int, int] = {}
         self._sockets: dict[int, Any] = {}
-        self._numbers: dict[Any, int] = {}
-        # Numbers that were given up during this turn.
+        self._fds: dict[Any, int] = {}
+        # Descriptors that were unregistered during this iteration.
         self._closed: set[int] = set()
         self._serving = False
-        # What is to run before the turn ends.
+        # Zero-delay calls to run at the end of this iteration.
         self._put_off: list[DelayedCall] = []
-        # What other threads want run; whoever finds the loop not woken wakes it.
-        self._handed_over: deque[tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]] = deque()
+        # Calls from other threads. A thread that finds `_woken` unset wakes the loop.
+        self._thread_calls: deque[tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]] = deque()
         self._woken = False
-        self._closing = threading.Lock()
+        self._close_lock = threading.Lock()
         self._waker = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._waker, select.EPOLLIN)
         if self._internal is not None:
-            # What wakes the real reactor ends a turn.
+            # Waking the wrapped reactor must also end an iteration of this loop.
             self._epoll.register(reactor.waker.fileno(), select.EPOLLIN)
-        # Endpoints choose their ways by what a reactor provides.
+        # Endpoints check which interfaces the reactor provides.
         directlyProvides(self, providedBy(reactor))
         reactor.addReader(self)
 
@@ -146,7 +151,7 @@ class LeanReactor:
         return getattr(self._reactor, name)
 
     def listenTCP(self, port: int, factory: ServerFactory, backlog: int = 50, interface: str = "") -> IListeningPort:
-        """Listen as the real reactor does, with lean connections."""
+        """Listen on a TCP port, with `LeanServer` transports."""
         listening = LeanPort(port, factory, max(backlog, 511), interface, self)
         listening.startListening()
         return listening
@@ -159,7 +164,7 @@ class LeanReactor:
         backlog: int = 50,
         interface: str = "",
     ) -> IListeningPort:
-        """Listen as the real reactor does, with TLS over lean connections."""
+        """Listen on a TCP port, with TLS over `LeanServer` transports."""
         wrapped: Any = TLSMemoryBIOFactory(contextFactory, False, factory)
         return self.listenTCP(port, wrapped, backlog, interface)
 
@@ -171,7 +176,7 @@ class LeanReactor:
         timeout: float = 30,
         bindAddress: Any = None,  # noqa: N803 - IReactorTCP's name
     ) -> IConnector:
-        """Connect as the real reactor does, with a lean connection."""
+        """Connect with a `DirectClient` transport."""
         connector = DirectConnector(host, port, factory, timeout, bindAddress, self)
         connector.connect()
         return connector
@@ -185,28 +190,28 @@ class LeanReactor:
         timeout: float = 30,
         bindAddress: Any = None,  # noqa: N803 - IReactorSSL's name
     ) -> IConnector:
-        """Connect as the real reactor does, with TLS over a lean connection."""
+        """Connect with TLS over a `DirectClient` transport."""
         wrapped: Any = TLSMemoryBIOFactory(contextFactory, True, factory)
         return self.connectTCP(host, port, wrapped, timeout, bindAddress)
 
     # IReactorUNIX, IReactorSocket. Twisted's own methods register the sockets with the reactor that they are given as `self`.
 
     def listenUNIX(self, address: str, factory: ServerFactory, backlog: int = 50, mode: int = 0o666, wantPID: bool = False) -> Any:  # noqa: N803 - IReactorUNIX's signature
-        """Listen as the real reactor does, with lean connections."""
-        return _with_lean_servers(_POSIX.listenUNIX(self, address, factory, max(backlog, 511), mode, wantPID))
+        """Listen on a Unix socket, with `LeanUnixServer` transports."""
+        return _with_direct_transports(_POSIX.listenUNIX(self, address, factory, max(backlog, 511), mode, wantPID))
 
     def connectUNIX(self, *args: Any, **kw: Any) -> Any:
-        """Connect as the real reactor does, with a connection that this loop serves."""
+        """Connect to a Unix socket, with a transport that this loop serves."""
         return _POSIX.connectUNIX(self, *args, **kw)
 
     def adoptStreamPort(self, *args: Any, **kw: Any) -> Any:
-        """Listen on an inherited socket (systemd's socket activation), with lean connections."""
-        return _with_lean_servers(_POSIX.adoptStreamPort(self, *args, **kw))
+        """Listen on an inherited socket (systemd socket activation), with `DirectSend` transports."""
+        return _with_direct_transports(_POSIX.adoptStreamPort(self, *args, **kw))
 
     # IReactorTime, IReactorFromThreads
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
-        """Call later; what waits for no time is called at the end of the turn, where there is one."""
+        """Schedule a call. During an iteration, a zero-delay call runs at the end of that iteration."""
         if self._serving and delay < LONG_TURN_SECONDS and self.door is not None:
             self.door.end_within(delay)
         if delay or not self._serving:
@@ -218,83 +223,83 @@ class LeanReactor:
         return call
 
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kw: object) -> None:  # noqa: A002
-        """Have the loop call something soon; for other threads."""
+        """Schedule a call from another thread."""
         if self._epoll.closed:
             self._reactor.callFromThread(callable, *args, **kw)
             return
-        self._handed_over.append((callable, args, kw))
+        self._thread_calls.append((callable, args, kw))
         if not self._woken:
             self._woken = True
-            with self._closing:
-                # Else the number may be that of another file by now.
+            with self._close_lock:
+                # After closing, the descriptor number may belong to another file.
                 if not self._epoll.closed:
                     os.eventfd_write(self._waker, 1)
 
     # IReactorFDSet
 
     def addReader(self, reader: Any) -> None:
-        """Watch a socket for input."""
+        """Watch a socket for readability."""
         self._watch(reader, select.EPOLLIN)
 
     def addWriter(self, writer: Any) -> None:
-        """Watch a socket for room to write."""
+        """Watch a socket for writability."""
         self._watch(writer, select.EPOLLOUT)
 
     def removeReader(self, reader: Any) -> None:
-        """Watch a socket for input no more."""
+        """Stop watching a socket for readability."""
         self._unwatch(reader, select.EPOLLIN)
 
     def removeWriter(self, writer: Any) -> None:
-        """Watch a socket for room to write no more."""
+        """Stop watching a socket for writability."""
         self._unwatch(writer, select.EPOLLOUT)
 
     def removeAll(self) -> list[Any]:
-        """Forget all sockets and return them."""
-        sockets = list(self._numbers)
-        for each in sockets:
-            self._unwatch(each, select.EPOLLIN | select.EPOLLOUT)
+        """Unregister all sockets and return them."""
+        sockets = list(self._fds)
+        for selectable in sockets:
+            self._unwatch(selectable, select.EPOLLIN | select.EPOLLOUT)
         return sockets
 
     def getReaders(self) -> list[Any]:
-        """Return what is watched for input."""
-        return [each for each, number in self._numbers.items() if self._masks[number] & select.EPOLLIN]
+        """Return the sockets that are watched for readability."""
+        return [selectable for selectable, fd in self._fds.items() if self._masks[fd] & select.EPOLLIN]
 
     def getWriters(self) -> list[Any]:
-        """Return what is watched for room to write."""
-        return [each for each, number in self._numbers.items() if self._masks[number] & select.EPOLLOUT]
+        """Return the sockets that are watched for writability."""
+        return [selectable for selectable, fd in self._fds.items() if self._masks[fd] & select.EPOLLOUT]
 
-    # IReadDescriptor, towards the real reactor
+    # IReadDescriptor, called by the wrapped reactor
 
     def fileno(self) -> int:
-        """Return the epoll's descriptor."""
+        """Return the epoll descriptor."""
         return -1 if self._epoll.closed else self._epoll.fileno()
 
     def logPrefix(self) -> str:
-        """Return the name in log lines."""
+        """Return the prefix for log lines."""
         return "LeanReactor"
 
     def connectionLost(self, reason: Failure) -> None:
-        """Close everything: the real reactor stops, or `doRead` has given up."""
+        """Close all sockets, because the wrapped reactor is stopping or `doRead` has failed permanently."""
         if self._has_failed:
             self.on_failure()
-        for each in self.removeAll():
-            _end(each, reason)
-        with self._closing:
+        for selectable in self.removeAll():
+            _notify_lost(selectable, reason)
+        with self._close_lock:
             self._epoll.close()
             os.close(self._waker)
-        while self._handed_over:
-            function, args, kw = self._handed_over.popleft()
+        while self._thread_calls:
+            function, args, kw = self._thread_calls.popleft()
             self._reactor.callFromThread(function, *args, **kw)
 
     def end(self) -> None:
-        """Serve nothing any more, though the real reactor goes on."""
+        """Shut this loop down, leaving the wrapped reactor running."""
         self._reactor.removeReader(self)
         self.connectionLost(Failure(CONNECTION_DONE))
 
     def doRead(self) -> None:
-        """Serve the sockets that are ready, and recover from an exception that no connection has handled.
+        """Serve the ready sockets, and recover from an exception that no connection has handled.
 
-        If recovery fails, or after `LOOP_FAILURES_MAX_COUNT` failures in a row, this raises: the real reactor then calls
+        If recovery fails, or after `LOOP_FAILURES_MAX_COUNT` consecutive failures, this raises, and the wrapped reactor calls
         `connectionLost`.
         """
         try:
@@ -304,7 +309,7 @@ class LeanReactor:
             self._failures += 1
             # It stays set if the recovery raises, too.
             self._has_failed = True
-            self._reschedule_put_off()
+            self._reschedule_soon_calls()
             if self._failures >= LOOP_FAILURES_MAX_COUNT:
                 raise
             _log.failure("an iteration of the event loop failed; continuing")
@@ -315,13 +320,13 @@ class LeanReactor:
             self._failures = 0
 
     def _iterate(self) -> None:
-        """Serve what is ready. Go on while requests keep coming and the real reactor has nothing to do."""
-        door = self.door
+        """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
+        event_loop = self.door
         self._turn()
-        if door is None or self._internal is None:
+        if event_loop is None or self._internal is None:
             return
-        while door.lively and not self._epoll.closed:
-            self._is_shared = not self._has_no_others()
+        while event_loop.lively and not self._epoll.closed:
+            self._is_shared = not self._is_only_reader()
             if self._is_shared:
                 break
             timeout = self._reactor.timeout()
@@ -329,14 +334,14 @@ class LeanReactor:
                 break
             self._turn(LONG_TURN_SECONDS if timeout is None else min(timeout, LONG_TURN_SECONDS))
 
-    def _has_no_others(self) -> bool:
-        """Say whether the real reactor watches nothing but this one, and what wakes it."""
+    def _is_only_reader(self) -> bool:
+        """Return whether the wrapped reactor watches only this loop and its own internal readers."""
         if self._internal is None or self._reactor.getWriters():
             return False
         return len(self._reactor.getReaders()) <= len(self._internal) + 1
 
     def _turn(self, seconds: float = 0.0) -> None:
-        """Serve what is ready, or comes within some seconds, then run what was put off meanwhile."""
+        """Run one iteration: serve ready sockets, waiting up to ``seconds``, then run the zero-delay calls."""
         self._serving = True
         self._serve(seconds)
         for _ in range(ROUNDS_PER_TURN):
@@ -348,11 +353,11 @@ class LeanReactor:
                 self._run(call)
         self._serving = False
         if self._put_off:
-            self._reschedule_put_off()
+            self._reschedule_soon_calls()
         if self.rest.is_on:
             self.rest.look()
 
-    def _reschedule_put_off(self) -> None:
+    def _reschedule_soon_calls(self) -> None:
         calls, self._put_off = self._put_off, []
         for call in calls:
             self._rearm(call)
@@ -367,58 +372,58 @@ class LeanReactor:
             events = self.door.serve(seconds, waits=True)
         else:
             events = self.door.serve(SHARED_TURN_SECONDS) if self._is_shared else self.door.serve()
-        for number, event in events:
-            # One may have closed another, or itself, since the poll; its number may even be a new one's already.
-            each = sockets.get(number)
-            if each is None or (closed and number in closed):
-                if number == self._waker:
-                    self._take_over()
-                elif each is None and self.door is not None:
-                    # The real reactor may have been woken.
+        for fd, event in events:
+            # The socket may have been closed since the poll, and its descriptor may even have been reused.
+            selectable = sockets.get(fd)
+            if selectable is None or (closed and fd in closed):
+                if fd == self._waker:
+                    self._run_thread_calls()
+                elif selectable is None and self.door is not None:
+                    # This may be the wrapped reactor's waker, so return control to it.
                     self.door.lively = False
                 continue
             why: Any = None
             reading = False
             try:
                 if event & select.EPOLLIN:
-                    why = each.doRead()
+                    why = selectable.doRead()
                     reading = bool(why)
-                if not why and event & select.EPOLLOUT and number not in closed:
-                    why = each.doWrite()
+                if not why and event & select.EPOLLOUT and fd not in closed:
+                    why = selectable.doWrite()
                 if not why and event & (select.EPOLLHUP | select.EPOLLERR) and not event & select.EPOLLIN:
                     why = ConnectionLost()
-            except BaseException as error:  # noqa: BLE001 - one connection's fault must not end the others
+            except BaseException as error:  # noqa: BLE001 - an error on one connection must not affect the others
                 _log.failure("a connection failed")
                 why = error
             if why:
-                self._disconnect(each, why, reading=reading)
+                self._disconnect(selectable, why, reading=reading)
 
-    def _disconnect(self, each: Any, why: BaseException, *, reading: bool) -> None:
-        self.removeReader(each)
+    def _disconnect(self, selectable: Any, why: BaseException, *, reading: bool) -> None:
+        self.removeReader(selectable)
         reason = Failure(why)
-        # The far side has closed its half; after a write the same means that this side is done.
-        if reading and isinstance(why, ConnectionDone) and IHalfCloseableDescriptor.providedBy(each):
+        # Half-close by the peer. After a write, ConnectionDone would instead mean that this side has finished.
+        if reading and isinstance(why, ConnectionDone) and IHalfCloseableDescriptor.providedBy(selectable):
             try:
-                each.readConnectionLost(reason)
+                selectable.readConnectionLost(reason)
             except BaseException as error:  # noqa: BLE001 - see above
                 _log.failure("a connection failed")
                 reason = Failure(error)
             else:
                 return
-        self.removeWriter(each)
-        _end(each, reason)
+        self.removeWriter(selectable)
+        _notify_lost(selectable, reason)
 
-    def _take_over(self) -> None:
-        """Call what other threads handed over until now."""
-        # In this order: who hands something over behind the reading wakes the loop again, and its waking is not read away.
+    def _run_thread_calls(self) -> None:
+        """Run the calls that other threads have queued so far."""
+        # Read the eventfd before clearing the flag. Otherwise the read could consume the wake-up for a later call.
         os.eventfd_read(self._waker)
         self._woken = False
-        handed_over = self._handed_over
-        for _ in range(len(handed_over)):
-            function, args, kw = handed_over.popleft()
+        calls = self._thread_calls
+        for _ in range(len(calls)):
+            function, args, kw = calls.popleft()
             try:
                 function(*args, **kw)
-            except BaseException:  # noqa: BLE001 - one thread's fault must not end the others
+            except BaseException:  # noqa: BLE001 - one failing call must not affect the others
                 _log.failure("what a thread handed over failed")
 
     def _run(self, call: DelayedCall) -> None:
@@ -431,53 +436,53 @@ class LeanReactor:
         call.called = 1
         try:
             call.func(*call.args, **call.kw)
-        except BaseException:  # noqa: BLE001 - one call's fault must not end the others
+        except BaseException:  # noqa: BLE001 - one failing call must not affect the others
             _log.failure("what was put off failed")
 
     def _rearm(self, call: DelayedCall) -> None:
-        """Have the real reactor see to a call of a turn that was given another time, or for which the turn was too short."""
+        """Move a zero-delay call to the wrapped reactor, because it was rescheduled or did not fit in the iteration."""
         self._reactor.callLater(max(0.0, call.time - self._reactor.seconds()), self._run, call)
 
-    def _watch(self, each: Any, bit: int) -> None:
-        number = each.fileno()
-        mask = self._masks.get(number)
+    def _watch(self, selectable: Any, bit: int) -> None:
+        fd = selectable.fileno()
+        mask = self._masks.get(fd)
         if mask is None:
-            self._epoll.register(number, bit)
-            self._masks[number] = bit
-            self._sockets[number] = each
-            self._numbers[each] = number
+            self._epoll.register(fd, bit)
+            self._masks[fd] = bit
+            self._sockets[fd] = selectable
+            self._fds[selectable] = fd
         elif not mask & bit:
-            self._masks[number] = mask | bit
-            self._epoll.modify(number, mask | bit)
+            self._masks[fd] = mask | bit
+            self._epoll.modify(fd, mask | bit)
 
-    def _unwatch(self, each: Any, bit: int) -> None:
-        # By the socket, not by its descriptor: a closed one has none any more.
-        number = self._numbers.get(each)
-        if number is None:
+    def _unwatch(self, selectable: Any, bit: int) -> None:
+        # Look up by object, because a closed socket no longer has a descriptor.
+        fd = self._fds.get(selectable)
+        if fd is None:
             return
         if self.door is not None and bit & select.EPOLLIN:
-            # First: replies that it holds may have the socket watched for room.
-            self.door.close(number)
-        mask = self._masks[number] & ~bit
-        if mask == self._masks[number]:
+            # First, because flushing its buffered replies may register the socket for writing.
+            self.door.close(fd)
+        mask = self._masks[fd] & ~bit
+        if mask == self._masks[fd]:
             return
         if mask:
-            self._masks[number] = mask
-            self._epoll.modify(number, mask)
+            self._masks[fd] = mask
+            self._epoll.modify(fd, mask)
             return
-        del self._masks[number], self._sockets[number], self._numbers[each]
-        self._closed.add(number)
-        if each.fileno() == number:
-            self._epoll.unregister(number)
+        del self._masks[fd], self._sockets[fd], self._fds[selectable]
+        self._closed.add(fd)
+        if selectable.fileno() == fd:
+            self._epoll.unregister(fd)
 
 
-def _with_lean_servers(port: Any) -> Any:
+def _with_direct_transports(port: Any) -> Any:
     port.transport = LeanUnixServer if isinstance(port, unix.Port) else LeanServer
     return port
 
 
 def door_of(epoll: int, *, alone: bool) -> Any:
-    """Return what serves connections in compiled code; None where there is none."""
+    """Create the compiled event loop; None without the compiled core."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Door
@@ -486,16 +491,16 @@ def door_of(epoll: int, *, alone: bool) -> Any:
 
 
 def _nothing(call: DelayedCall) -> None:
-    """A call that was cancelled is passed over."""
+    """Do nothing on cancellation; a cancelled call is skipped when it is due."""
 
 
-def _end(each: Any, reason: Failure) -> None:
+def _notify_lost(selectable: Any, reason: Failure) -> None:
     try:
-        each.connectionLost(reason)
-    except BaseException:  # noqa: BLE001 - what a protocol does at its end must not end the others
+        selectable.connectionLost(reason)
+    except BaseException:  # noqa: BLE001 - a failing connectionLost must not affect other connections
         _log.failure("a connection failed at its end")
 
 
 def lean_reactor(reactor: Any, *, alone: bool = False) -> Any:
-    """Return a `LeanReactor` where the platform has epoll, else the reactor itself; so, too, where that is one."""
+    """Wrap a reactor in a `LeanReactor`, unless it is one already or the platform lacks epoll."""
     return reactor if isinstance(reactor, LeanReactor) or not hasattr(select, "epoll") else LeanReactor(reactor, alone=alone)

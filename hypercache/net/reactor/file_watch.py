@@ -1,4 +1,4 @@
-"""Notices that files have changed, once they have come to rest."""
+"""Polling file watcher that waits until a change is complete."""
 
 from __future__ import annotations
 
@@ -14,43 +14,42 @@ _State = tuple[tuple[int, int, int] | None, ...]
 
 
 class FileWatch:
-    """Looks at files now and then.
+    """Polls a set of files for changes.
 
-    Several files that belong together are not replaced in one moment. So a change is acted on at the second look that finds the
-    files as the first did.
+    Related files are not replaced atomically, so a change is reported only when two consecutive polls see the same state.
 
     Args:
-        interval: seconds between two looks.
-        changed: is called when the files have changed and rest; returns whether it took them, else it is called at each look.
+        interval: the seconds between polls.
+        changed: called when the files have changed and are stable. If it returns False, it is called again at each poll.
     """
 
     def __init__(self, paths: Iterable[str], *, clock: Any, interval: float, changed: Callable[[], bool]) -> None:
         self._paths = tuple(paths)
         self._interval = interval
         self._changed = changed
-        self._taken = self._seen = self._look()
+        self._accepted = self._seen = self._look()
         self._loop = Duty(self._check, clock)
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start polling."""
         self._loop.start(self._interval, now=False)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop polling."""
         self._loop.stop()
 
     def look(self) -> None:
-        """Act on a change now: somebody says that the files rest."""
+        """Report a change now, without waiting for a second poll. The caller asserts that the files are stable."""
         state = self._look()
-        if state != self._taken and self._changed():
-            self._taken = self._seen = state
+        if state != self._accepted and self._changed():
+            self._accepted = self._seen = state
 
     def _check(self) -> None:
         state = self._look()
-        rests = state == self._seen
+        is_stable = state == self._seen
         self._seen = state
-        if rests and state != self._taken and self._changed():
-            self._taken = state
+        if is_stable and state != self._accepted and self._changed():
+            self._accepted = state
 
     def _look(self) -> _State:
         return tuple(_state_of(path) for path in self._paths)
@@ -58,7 +57,7 @@ class FileWatch:
 
 def _state_of(path: str) -> tuple[int, int, int] | None:
     try:
-        status = os.stat(path)  # noqa: PTH116 - follows links, as whoever opens the file does
+        status = os.stat(path)  # noqa: PTH116 - follows symlinks, as opening the file does
     except OSError:
         return None
     return status.st_mtime_ns, status.st_size, status.st_ino

@@ -1,6 +1,6 @@
-"""The rest of a process that nobody asks: what it does ten times a second it then does twice, all in one wake-up.
+"""Idle detection. In an idle process, periodic tasks run twice a second instead of 10 times, and share one wake-up.
 
-Waking up is most of what an idle process costs, because its code has left the processor's caches by then.
+Wake-ups dominate the CPU cost of an idle process, because its code has been evicted from the CPU caches by then.
 """
 
 from __future__ import annotations
@@ -14,42 +14,42 @@ if TYPE_CHECKING:
 
 
 class Rest:
-    """Whether a process rests.
+    """Detects whether the process is idle.
 
     Attributes:
-        is_on: whether it does.
-        activity: returns something that changes with all that the process is asked or does; None while it must stay awake.
+        is_on: whether the process is idle.
+        activity: returns a value that changes with any request or work, or None while the process must stay active.
     """
 
     def __init__(self, clock: Any) -> None:
         self.is_on = False
-        self.activity: Callable[[], object] = _restless
+        self.activity: Callable[[], object] = _always_active
         self._clock = clock
         self._seen: object = None
         self._since = 0.0
-        self._sleepers: dict[Callable[[], None], None] = {}
+        self._wake_callbacks: dict[Callable[[], None], None] = {}
 
     def look(self) -> None:
-        """Begin to rest where nothing has happened for a while; end it, and wake who sleeps, where something has."""
+        """Become idle after `REST_AFTER_SECONDS` without activity. On activity, leave that state and call the wake callbacks."""
         activity, now = self.activity(), self._clock.seconds()
         if activity is not None and activity == self._seen:
             self.is_on = self.is_on or now - self._since >= REST_AFTER_SECONDS
             return
         self._seen, self._since = activity, now
         self.is_on = False
-        sleepers, self._sleepers = self._sleepers, {}
-        for wake in sleepers:
+        callbacks, self._wake_callbacks = self._wake_callbacks, {}
+        for wake in callbacks:
             wake()
 
     def on_wake(self, wake: Callable[[], None]) -> None:
-        """Have something called once, when this rest ends."""
-        self._sleepers[wake] = None
+        """Register a callback to run once when the idle period ends."""
+        self._wake_callbacks[wake] = None
 
 
 def rest_of(clock: Any) -> Rest:
-    """Return the rest of a clock's process; where it knows none, one that never begins."""
+    """Return the clock's idle detector or, if it has none, one that never becomes idle."""
     return getattr(clock, "rest", None) or Rest(clock)
 
 
-def _restless() -> None:
-    """Nobody knows what the process does."""
+def _always_active() -> None:
+    """Report unknown activity, which keeps the process active."""

@@ -1,4 +1,4 @@
-"""What is done again and again, whatever becomes of it once."""
+"""Periodic task that keeps running if one call raises."""
 
 from __future__ import annotations
 
@@ -16,112 +16,111 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _ROUNDING: Final = 1e-6
-"""The part of an interval that may be lost in the sums of floats."""
+"""The fraction of an interval that is tolerated as floating-point rounding error."""
 
 
 def since_due(clock: Any, interval: float) -> float:
-    """Return how many seconds ago all was due that a process does in intervals of so many seconds.
+    """Return the seconds since the process' last tick of this interval.
 
-    They are counted from its own begin: nodes on one machine do not all wake up at once. A clock that has none is asked for by one
-    duty alone, whose intervals begin now.
+    Ticks are counted from the process' start, so that nodes on one machine do not all wake up together. With a clock that has no
+    start time, each task's intervals start now.
     """
     began: float | None = getattr(clock, "began", None)
     return 0.0 if began is None else (clock.seconds() - began) % interval
 
 
 def until_due(clock: Any, interval: float) -> float:
-    """Return in how many seconds that is due next."""
+    """Return the seconds until the next tick of this interval."""
     return _until(since_due(clock, interval), interval)
 
 
 def _until(since: float, interval: float) -> float:
-    left = interval - since
-    # Else it is this time that is due.
-    return left if left >= interval * _ROUNDING else left + interval
+    remaining = interval - since
+    # A remainder within rounding error is the current tick, not the next one.
+    return remaining if remaining >= interval * _ROUNDING else remaining + interval
 
 
 class Duty:
-    """A periodic duty, which no exception ends.
+    """A periodic task that logs exceptions and keeps running.
 
-    Duties of one interval are due at the same moments (`since_due`): a node that has nothing else to do wakes up once for them all.
-    Twisted's `LoopingCall` makes a Deferred each time and passes through some ten functions, which was a third of what an idle node
-    cost.
+    Tasks with the same interval are due at the same time (`since_due`), so an idle node wakes up once for all of them. Twisted's
+    `LoopingCall` creates a Deferred and passes through about 10 functions per call, which was 33% of an idle node's CPU time.
 
     Args:
-        work: does it; where it returns a Deferred, the next time is not before that has fired.
-        rests: whether it is done only once in `REST_TICK_SECONDS` while the process rests (`hypercache.net.reactor.idle`).
+        work: the function to call. If it returns a Deferred, the next call waits until that has fired.
+        rests: run only every `REST_TICK_SECONDS` while the process is idle (`hypercache.net.reactor.idle`).
     """
 
     def __init__(self, work: Callable[[], Any], clock: Any, *, rests: bool = False) -> None:
-        self._rest = rest_of(clock) if rests else None
-        self._work = work
+        self._idle = rest_of(clock) if rests else None
+        self._function = work
         self._clock = clock
         self._interval = 0.0
-        # From here the intervals are counted.
-        self._began = 0.0
+        # The time from which intervals are counted.
+        self._started_at = 0.0
         self._call: Any = None
-        # How often it was begun: what an earlier time waits for goes on nothing.
-        self._runs = 0
+        # Incremented by each `start`, so that a Deferred from an earlier start does not schedule another call.
+        self._generation = 0
         self._reported = ""
         self._quiet_until = 0.0
-        self.running = False  # whether it has begun, and was not stopped
+        self.running = False  # started and not yet stopped
 
     def start(self, interval: float, *, now: bool = True) -> None:
-        """Begin, unless it has begun already. ``interval`` is in seconds; with ``now`` the first time is not an interval later."""
+        """Start the task, unless it is running. ``interval`` is in seconds. With ``now``, the first call is immediate."""
         if self.running:
             return
         self.running = True
-        self._runs += 1
+        self._generation += 1
         self._interval = interval
-        self._began = self._clock.seconds() - since_due(self._clock, interval)
+        self._started_at = self._clock.seconds() - since_due(self._clock, interval)
         if now:
-            self._do()
+            self._run_once()
         else:
-            self._wait()
+            self._schedule_next()
 
     def stop(self) -> None:
-        """Do it no more."""
+        """Stop the task."""
         self.running = False
         call, self._call = self._call, None
         if call is not None:
             call.cancel()
 
-    def _wait(self) -> None:
-        """Have the next time come; those that have passed meanwhile are left out."""
-        if self._rest is not None and self._rest.is_on:
-            self._rest.on_wake(self._wake)
+    def _schedule_next(self) -> None:
+        """Schedule the next call, skipping missed ones."""
+        if self._idle is not None and self._idle.is_on:
+            self._idle.on_wake(self._wake)
             seconds = until_due(self._clock, REST_TICK_SECONDS)
         else:
-            seconds = _until((self._clock.seconds() - self._began) % self._interval, self._interval)
-        self._call = self._clock.callLater(seconds, self._do)
+            seconds = _until((self._clock.seconds() - self._started_at) % self._interval, self._interval)
+        self._call = self._clock.callLater(seconds, self._run_once)
 
     def _wake(self) -> None:
         if self._call is not None:
             self._call.cancel()
-            self._wait()
+            self._schedule_next()
 
-    def _do(self) -> None:
+    def _run_once(self) -> None:
         self._call = None
-        run = self._runs
+        generation = self._generation
         try:
-            done = self._work()
-        except Exception:  # noqa: BLE001 - it is done again
+            result = self._function()
+        except Exception:  # noqa: BLE001 - logged; the task runs again at the next tick
             self._failed(Failure())
         else:
-            if isinstance(done, Deferred):
-                done.addErrback(self._failed).addCallback(self._done, run)
+            if isinstance(result, Deferred):
+                result.addErrback(self._failed).addCallback(self._done, generation)
                 return
-        self._done(None, run)
+        self._done(None, generation)
 
-    def _done(self, _: object, run: int) -> None:
-        if self.running and run == self._runs:
-            self._wait()
+    def _done(self, _: object, generation: int) -> None:
+        if self.running and generation == self._generation:
+            self._schedule_next()
 
     def _failed(self, failure: Failure) -> None:
-        """Log why it failed: what lasts, now and then."""
+        """Log a failure. A repeat of the same error is logged at most every `DUTY_REPORTS_SECONDS`."""
         now = self._clock.seconds()
         reason = repr(failure.value)
         if reason != self._reported or now >= self._quiet_until:
             self._reported, self._quiet_until = reason, now + DUTY_REPORTS_SECONDS
-            name = getattr(self._work, "__qualname__", repr(self._work))
+            name = getattr(self._function, "__qualname__", repr(self._function))
             _log.failure("{name} failed, and is done again when it is due", failure, name=name)

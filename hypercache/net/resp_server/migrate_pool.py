@@ -1,4 +1,4 @@
-"""Connections to the servers that MIGRATE hands keys to: kept for a while, as the next keys mostly go the same way."""
+"""Connection pool for MIGRATE. Connections stay open briefly, because the next keys usually go to the same target."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
     Done = Callable[[list[bytes], str], None]
 
-_PIECE_BYTES: Final = 64 * 1024
+_CHUNK_BYTES: Final = 64 * 1024
 _IDLE_SECONDS: Final = 10.0
-_KEPT_MAX_COUNT: Final = 64
+_POOL_MAX_COUNT: Final = 64
 _CONNECTING: Final = "connecting to the client"
-"""So Redis says it; it means the target."""
+"""Redis' wording; "the client" means the target."""
 
 _READING: Final = "reading to target instance"
 _WRITING: Final = "writing to target instance"
@@ -33,7 +33,7 @@ _WRITING: Final = "writing to target instance"
 
 @implementer(IPullProducer)
 class _Connection(LineOnlyReceiver):
-    """One connection: commands go out as the socket takes them, and each is answered by a line."""
+    """A connection to a target. Commands are written as the socket drains, and each gets a one-line reply."""
 
     MAX_LENGTH = 1 << 20
     transport: Any
@@ -44,61 +44,61 @@ class _Connection(LineOnlyReceiver):
         self._unsent: memoryview | None = None
         self._lines: list[bytes] = []
         self._expected = 0
-        self._patience = 0.0
+        self._timeout = 0.0
         self._timer: Any = None
         self._done: Callable[[list[bytes], str, bool], None] | None = None
 
-    def ask(self, data: bytes, count: int, patience: float, done: Callable[[list[bytes], str, bool], None]) -> None:
-        """Send commands; ``done`` takes the lines, what went wrong, and whether that was the time."""
-        self._unsent, self._lines, self._expected, self._patience, self._done = memoryview(data), [], count, patience, done
-        self._wait(patience)
+    def ask(self, data: bytes, count: int, timeout: float, done: Callable[[list[bytes], str, bool], None]) -> None:
+        """Send commands. ``done`` receives the reply lines, the error text, and whether the error was a timeout."""
+        self._unsent, self._lines, self._expected, self._timeout, self._done = memoryview(data), [], count, timeout, done
+        self._wait(timeout)
         self.transport.registerProducer(self, streaming=False)
 
     def rest(self) -> None:
-        """Be there for the next commands, for a while."""
+        """Keep the connection open for `_IDLE_SECONDS`."""
         self._wait(_IDLE_SECONDS)
 
     def _wait(self, seconds: float) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        self._timer = self._clock.callLater(seconds, self._too_late)
+        self._timer = self._clock.callLater(seconds, self._on_timeout)
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         self._end(_WRITING if self._unsent else _READING, late=True)
         self.transport.abortConnection()
 
-    def _end(self, fault: str = "", *, late: bool = False) -> None:
+    def _end(self, error: str = "", *, late: bool = False) -> None:
         done, self._done = self._done, None
         if done is not None:
-            done(self._lines, fault, late)
+            done(self._lines, error, late)
 
     def resumeProducing(self) -> None:
-        """Send the next piece."""
+        """Write the next chunk."""
         if self._unsent:
-            self._wait(self._patience)
-            piece, self._unsent = self._unsent[:_PIECE_BYTES], self._unsent[_PIECE_BYTES:]
-            self.transport.write(bytes(piece))
+            self._wait(self._timeout)
+            chunk, self._unsent = self._unsent[:_CHUNK_BYTES], self._unsent[_CHUNK_BYTES:]
+            self.transport.write(bytes(chunk))
         if not self._unsent:
             self.transport.unregisterProducer()
 
     def stopProducing(self) -> None:
-        """Send nothing more: the connection is lost, which says the rest."""
+        """Drop the unsent data; `connectionLost` reports the error."""
         self._unsent = None
 
     def lineReceived(self, line: bytes) -> None:
-        """Take the answer to one command."""
+        """Collect the reply to one command."""
         if self._done is None:
-            # It says what nobody has asked for.
+            # Unsolicited data from the target.
             self.transport.abortConnection()
             return
         self._lines.append(line)
         if len(self._lines) == self._expected:
             self._end()
         else:
-            self._wait(self._patience)
+            self._wait(self._timeout)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Say so to whoever waits."""
+        """Fail the pending request, if any."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._closed(self)
@@ -106,7 +106,7 @@ class _Connection(LineOnlyReceiver):
 
 
 class TargetConnections:
-    """Opens connections, and keeps them for who sends there next: by the same host, port and login."""
+    """Pool of connections to MIGRATE targets, keyed by host, port and login."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -116,21 +116,21 @@ class TargetConnections:
         return len(self._idle)
 
     def send(self, target: Target, requests: list[list[bytes]], done: Done) -> None:
-        """Send commands that are answered by one line each (`hypercache.resp.commands.keys.migrate.MigrationPool.send`)."""
+        """Send commands that each get a one-line reply (`hypercache.resp.commands.keys.migrate.Targets.send`)."""
         data = b"".join(map(bulks, requests))
-        place = (target.host, target.port, target.login)
+        pool_key = (target.host, target.port, target.login)
 
         def ask(connection: _Connection, *, kept: bool) -> None:
-            def answered(lines: list[bytes], fault: str, late: bool) -> None:
-                if fault and kept and not lines and not late:
-                    # It was closed at the other end while nobody used it.
+            def on_replies(lines: list[bytes], error: str, late: bool) -> None:
+                if error and kept and not lines and not late:
+                    # The target closed the pooled connection while it was idle.
                     connect()
                     return
-                if not fault:
-                    self._keep(connection, place)
-                done(lines, fault)
+                if not error:
+                    self._keep(connection, pool_key)
+                done(lines, error)
 
-            connection.ask(data, len(requests), target.timeout_seconds, answered)
+            connection.ask(data, len(requests), target.timeout_seconds, on_replies)
 
         def connect() -> None:
             factory = Factory.forProtocol(lambda: _Connection(self._reactor, self._forget))
@@ -138,21 +138,21 @@ class TargetConnections:
             endpoint = HostnameEndpoint(self._reactor, target.host, target.port, timeout=target.timeout_seconds)
             endpoint.connect(factory).addCallbacks(lambda connection: ask(connection, kept=False), lambda _: done([], _CONNECTING))
 
-        known = next((connection for connection, at in self._idle.items() if at == place), None)
-        if known is not None:
-            del self._idle[known]
-            ask(known, kept=True)
+        pooled = next((connection for connection, key in self._idle.items() if key == pool_key), None)
+        if pooled is not None:
+            del self._idle[pooled]
+            ask(pooled, kept=True)
         elif 0 < target.port < 1 << 16:
             connect()
         else:
             self._reactor.callLater(0, done, [], _CONNECTING)
 
-    def _keep(self, connection: _Connection, place: tuple[str, int, tuple[bytes, ...]]) -> None:
-        if len(self._idle) == _KEPT_MAX_COUNT:
+    def _keep(self, connection: _Connection, pool_key: tuple[str, int, tuple[bytes, ...]]) -> None:
+        if len(self._idle) == _POOL_MAX_COUNT:
             connection.transport.loseConnection()
             return
         connection.rest()
-        self._idle[connection] = place
+        self._idle[connection] = pool_key
 
     def _forget(self, connection: _Connection) -> None:
         self._idle.pop(connection, None)

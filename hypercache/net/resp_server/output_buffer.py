@@ -1,4 +1,4 @@
-"""The replies to one client: written at once while it reads, held back while it does not, given up where it never does."""
+"""Client output buffer, with back pressure, a size limit and a stall timeout."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ if TYPE_CHECKING:
 
 @implementer(IPushProducer)
 class Replies:
-    """What one client is yet to be sent.
+    """The unsent replies of one client.
 
-    Long replies go to the transport in pieces: each piece that goes out shows that the client reads, however slowly.
+    Large replies go to the transport in chunks. Each chunk that drains shows that the client is reading, however slowly.
 
     Args:
-        on_room: called after each piece that went out.
-        on_cut: called with the reason where the client must be cut.
+        on_room: called each time the transport drains.
+        on_cut: called with the reason if the client must be disconnected.
 
     Attributes:
-        waiting_bytes: how much waits because the transport takes no more.
-        blocked: the transport takes no more.
+        waiting_bytes: the bytes buffered because the transport is full.
+        blocked: the transport is full.
     """
 
     __slots__ = (
-        "_at",
         "_clock",
         "_closing",
         "_limits",
-        "_on_cut",
+        "_offset",
+        "_on_disconnect",
         "_on_room",
-        "_patience",
-        "_stall",
+        "_stall_override",
+        "_stall_timer",
         "_transport",
         "_turn",
         "_unsent",
@@ -58,18 +58,18 @@ class Replies:
         self._clock = clock
         self._limits = limits
         self._on_room = on_room
-        self._on_cut = on_cut
+        self._on_disconnect = on_cut
         self._waiting: deque[bytes] = deque()
-        # How much of the first that waits has gone out.
-        self._at = 0
+        # The bytes of the first buffered reply that are already written.
+        self._offset = 0
         self.waiting_bytes = 0
         self.blocked = False
         self._closing = False
-        self._stall: Any = None
+        self._stall_timer: Any = None
         self._turn: Any = None
         self._unsent = -1
-        # Seconds, where these are fewer than usual.
-        self._patience: float | None = None
+        # A shorter stall timeout in seconds, set by `hurry`.
+        self._stall_override: float | None = None
         transport.registerProducer(self, True)
 
     def __len__(self) -> int:
@@ -77,151 +77,151 @@ class Replies:
 
     @property
     def crowded(self) -> bool:
-        """Whether so much waits that nothing more should be read."""
+        """Whether so much is buffered that reading should pause."""
         return self.waiting_bytes > self._limits.output_pause
 
     @property
     def is_idle(self) -> bool:
-        """Whether everything went out, so that whoever writes next may do so to the socket itself."""
+        """Whether everything has been sent, so that the next reply may be written directly to the socket."""
         return not (self.blocked or self._waiting or self._closing) and getattr(self._transport, "is_drained", False)
 
     def write(self, replies: bytes | list[bytes]) -> None:
-        """Write the replies to one read, or keep what the transport has no room for. Long ones may come in pieces.
+        """Write the replies to one read, and buffer those that do not fit. A large reply may be passed as a list of chunks.
 
-        Where others wait already and the sum exceeds the limit, the client is cut. A single reply may exceed it: a client that
-        asks for a large value gets it.
+        If replies are already buffered and the total exceeds the limit, the client is disconnected. A single reply may exceed the
+        limit, so that a client can always read a large value.
         """
-        others_wait = bool(self._waiting)
+        has_backlog = bool(self._waiting)
         if isinstance(replies, bytes):
-            if not self.blocked and not others_wait and len(replies) <= OUTPUT_PIECE_BYTES:
+            if not self.blocked and not has_backlog and len(replies) <= OUTPUT_PIECE_BYTES:
                 self._transport.write(replies)
                 return
             replies = [replies]
         self._waiting += replies
         self.waiting_bytes += sum(map(len, replies))
-        if others_wait and self.waiting_bytes > self._limits.output_max:
-            self._on_cut(f"over {self._limits.output_max} bytes of replies wait for it")
+        if has_backlog and self.waiting_bytes > self._limits.output_max:
+            self._on_disconnect(f"over {self._limits.output_max} bytes of replies wait for it")
         else:
             self._pump()
 
     def close(self) -> None:
-        """Close the connection when everything went out."""
+        """Close the connection once the buffer is empty."""
         if not self._closing:
             self._closing = True
-            self._watch()
+            self._start_stall_timer()
         if not self._waiting:
-            # First, or it is never closed: a transport with a producer waits for that producer's last word.
+            # Unregister first: a transport does not close while it has a producer.
             self._transport.unregisterProducer()
             self._transport.loseConnection()
 
     def hurry(self, seconds: float) -> None:
-        """Cut the client from now on when it reads nothing for so many seconds of what waits."""
-        self._patience = seconds
-        if self._stall is not None:
-            self._rest()
-            self._watch()
+        """Shorten the stall timeout to ``seconds``."""
+        self._stall_override = seconds
+        if self._stall_timer is not None:
+            self._stop_stall_timer()
+            self._start_stall_timer()
 
     def drop(self) -> None:
-        """Forget everything: the connection is gone, or is cut."""
+        """Discard the buffer and cancel the timers, because the connection is lost or being aborted."""
         self._waiting.clear()
         self.waiting_bytes = 0
-        self._rest()
+        self._stop_stall_timer()
         if self._turn is not None and self._turn.active():
             self._turn.cancel()
 
     def end(self) -> None:
-        """Let go of the connection, which is gone: what refers to itself stays until somebody looks for such things."""
+        """Release the closed connection. Breaking the reference cycles frees it without a garbage collection."""
         self.drop()
         self._transport = None
-        self._on_room, self._on_cut = _nothing, _nothing
+        self._on_room, self._on_disconnect = _nothing, _nothing
 
     def _pump(self) -> None:
-        """Hand over piece by piece until the transport is full, or others must have their turn."""
+        """Write chunks until the transport is full or this iteration's quota is used up."""
         waiting = self._waiting
-        left = OUTPUT_TURN_BYTES
+        quota = OUTPUT_TURN_BYTES
         while waiting and not self.blocked:
-            if left <= 0:
-                # A client that reads as fast as it is written to would keep the loop.
+            if quota <= 0:
+                # Yield, or a client that reads as fast as the node writes would monopolise the event loop.
                 self.blocked = True
                 self._turn = self._clock.callLater(OUTPUT_TURN_PAUSE_SECONDS, self.resumeProducing)
                 break
-            piece = self._next_piece()
-            self.waiting_bytes -= len(piece)
-            left -= len(piece)
-            self._transport.write(piece)
+            chunk = self._next_chunk()
+            self.waiting_bytes -= len(chunk)
+            quota -= len(chunk)
+            self._transport.write(chunk)
 
-    def _next_piece(self) -> bytes:
-        """Take the next piece of what waits."""
+    def _next_chunk(self) -> bytes:
+        """Remove and return the next chunk of buffered data."""
         waiting = self._waiting
         parts: list[bytes] = []
-        room = OUTPUT_PIECE_BYTES
-        while waiting and room:
-            first, at = waiting[0], self._at
-            if min(len(first), OUTPUT_PIECE_BYTES - room) > LARGE_REPLY_BYTES:
-                # Long messages may wait for many clients: together, each of these would have a copy.
+        free_bytes = OUTPUT_PIECE_BYTES
+        while waiting and free_bytes:
+            first, offset = waiting[0], self._offset
+            if min(len(first), OUTPUT_PIECE_BYTES - free_bytes) > LARGE_REPLY_BYTES:
+                # A large message may be shared by many clients, and joining it would make a copy for each.
                 break
-            if len(first) - at <= room:
+            if len(first) - offset <= free_bytes:
                 waiting.popleft()
-                self._at = 0
-                parts.append(first[at:] if at else first)
+                self._offset = 0
+                parts.append(first[offset:] if offset else first)
             else:
-                self._at = at + room
-                parts.append(first[at : self._at])
-            room -= len(parts[-1])
+                self._offset = offset + free_bytes
+                parts.append(first[offset : self._offset])
+            free_bytes -= len(parts[-1])
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    # IPushProducer, towards the transport
+    # IPushProducer, called by the transport
 
     def pauseProducing(self) -> None:
-        """Hold replies back: the transport's buffer is full."""
+        """Start buffering, because the transport's buffer is full."""
         self.blocked = True
-        self._watch()
+        self._start_stall_timer()
 
     def resumeProducing(self) -> None:
-        """Go on: the transport's buffer is empty."""
+        """Resume writing, because the transport's buffer is empty."""
         self.blocked = False
-        self._rest()
+        self._stop_stall_timer()
         if self._closing:
-            self._watch()
+            self._start_stall_timer()
         self._pump()
         self._on_room()
 
     def stopProducing(self) -> None:
-        """Nothing more can be sent."""
+        """Do nothing; the protocol cleans up when the connection closes."""
 
-    # A client that reads nothing
+    # Stall detection
 
-    def _watch(self) -> None:
-        if self._stall is None:
+    def _start_stall_timer(self) -> None:
+        if self._stall_timer is None:
             self._unsent = _unsent_bytes(self._transport)
-            self._stall = self._clock.callLater(self._stall_seconds, self._look)
+            self._stall_timer = self._clock.callLater(self._stall_seconds, self._look)
 
-    def _rest(self) -> None:
-        if self._stall is not None:
-            self._stall.cancel()
-            self._stall = None
+    def _stop_stall_timer(self) -> None:
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+            self._stall_timer = None
 
     def _look(self) -> None:
-        self._stall = None
+        self._stall_timer = None
         before = self._unsent
         unsent = _unsent_bytes(self._transport)
         if 0 <= unsent < before:
-            # A slow reader takes long until the kernel has room for the next piece, but it reads.
-            self._watch()
+            # The kernel's send queue shrank, so the client is reading, although too slowly to make space for a chunk yet.
+            self._start_stall_timer()
         else:
-            self._on_cut(f"it read nothing for {self._stall_seconds:g} seconds while replies waited")
+            self._on_disconnect(f"it read nothing for {self._stall_seconds:g} seconds while replies waited")
 
     @property
     def _stall_seconds(self) -> float:
-        return self._limits.output_stall if self._patience is None else min(self._patience, self._limits.output_stall)
+        return self._limits.output_stall if self._stall_override is None else min(self._stall_override, self._limits.output_stall)
 
 
 def _nothing(*_: object) -> None:
-    """Nobody is there any more."""
+    """Do nothing; replaces the callbacks after the connection is closed."""
 
 
 def _unsent_bytes(transport: Any) -> int:
-    """Return how much the kernel holds for a client that has not confirmed it; -1 where there is no telling."""
+    """Return the unacknowledged bytes in the kernel's send queue; -1 if unknown."""
     socket = getattr(transport, "socket", None)
     if socket is None:
         return -1

@@ -1,4 +1,4 @@
-"""The RESP door: connections, their engines, back-pressure and limits."""
+"""Twisted protocol and factory of the client port: RESP connections, back pressure and limits."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ _PAUSE_POLL_SECONDS = 0.02
 
 
 class ClientLimits(msgspec.Struct):
-    """What bounds a client; CONFIG SET may change it at run time.
+    """Limits for client connections. CONFIG SET can change them at run time.
 
     Attributes:
-        max_clients: connections at once.
-        idle_timeout: seconds without a command after which one is closed; 0 for never.
-        value_max: the longest argument, in bytes.
-        query_buffer: the most that an unfinished command may take, or the input behind a blocked or paused one, in bytes.
-        output_pause: unsent replies, in bytes, from which on a client is not read from.
-        output_max: unsent replies, in bytes, at which it is cut; a single reply may exceed it.
-        output_stall: seconds for which a client may read nothing of what waits before it is cut.
-        tcp_keepalive: seconds of silence after which a new connection is probed; 0 for never.
+        max_clients: the maximum number of connections.
+        idle_timeout: seconds without a command after which a connection is closed; 0 disables it.
+        value_max: the maximum argument size, in bytes.
+        query_buffer: the maximum size of an incomplete command, or of the input after a blocked or paused one, in bytes.
+        output_pause: the unsent reply bytes above which reading from the client pauses.
+        output_max: the unsent reply bytes above which the client is disconnected. A single reply may exceed it.
+        output_stall: seconds after which a client that reads none of its pending replies is disconnected.
+        tcp_keepalive: seconds of silence before TCP keep-alive probes, applied to new connections; 0 disables them.
     """
 
     max_clients: int = CLIENTS_MAX_COUNT
@@ -80,19 +80,19 @@ class ClientProtocol(Protocol):
         self._engine = engine_for(self.session, factory.table, parser, self._ready)
         self._engine.in_pieces = True
         self._reading = True
-        # A blocked or paused client is still read from, because its close comes behind its data. That input waits in `_backlog`.
+        # Keep reading from a blocked or paused client, because its EOF arrives after its data. That input waits in `_backlog`.
         self._reads_ahead = False
         self._backlog = bytearray()
         self._next_chunk: Any = None
         self._served = False
         self._finishing = False
         self._killed = False
-        self._refusal: Any = None
+        self._rejection_timer: Any = None
         self._line: Any = None
         self._addresses = ("?:0", "?:0")
 
     def connectionMade(self) -> None:
-        """Begin, or refuse where there are too many."""
+        """Set up the connection, or reject it if ``max_clients`` is reached."""
         transport: Any = self.transport
         factory = self.factory
         factory.accepted += 1
@@ -100,11 +100,11 @@ class ClientProtocol(Protocol):
             factory.rejected += 1
             transport.write(b"-ERR max number of clients reached\r\n")
             transport.loseConnection()
-            # One that does not even finish its TLS handshake would stay.
-            self._refusal = factory.clock.callLater(factory.limits.output_stall, hang_up, transport)
+            # Otherwise a client that never finishes its TLS handshake would stay connected.
+            self._rejection_timer = factory.clock.callLater(factory.limits.output_stall, hang_up, transport)
             factory.refused(self)
             return
-        self._addresses = (_shown(transport.getPeer()), _shown(transport.getHost()))
+        self._addresses = (_format_address(transport.getPeer()), _format_address(transport.getHost()))
         self.session.address = self._addresses[0]
         if hasattr(transport, "setTcpNoDelay"):
             transport.setTcpNoDelay(True)
@@ -112,49 +112,51 @@ class ClientProtocol(Protocol):
         if handle is not None:
             set_keepalive(handle, factory.limits.tcp_keepalive)
             self.session.is_disconnected = partial(is_closed_by_peer, handle)
-        # What one client may have run at a time, when each of its commands evicts: a few milliseconds.
+        # Limits how long one read can run: a few milliseconds, even if each command causes an eviction.
         transport.bufferSize = READ_CHUNK_BYTES
-        self._replies = Replies(transport, clock=factory.clock, limits=factory.limits, on_room=self._go_on, on_cut=self._cut)
+        self._replies = Replies(
+            transport, clock=factory.clock, limits=factory.limits, on_room=self._resume, on_cut=self._disconnect
+        )
         factory.clients[self.session.client_id] = self
         self.session.push = self.push
         self._served = True
         if factory.user_of is not None:
-            # A certificate is there when the handshake is over.
-            self.dataReceived = self._introduced  # type: ignore[method-assign]
-        # Not before its first read: that may have to be seen by what stands before this door.
-        self._line = self._line_for(transport)
+            # The certificate is available only after the TLS handshake, so check it at the first read.
+            self.dataReceived = self._first_data_received  # type: ignore[method-assign]
+        # Registered with the compiled loop only after the first read, which a wrapping factory may need to inspect.
+        self._line = self._compiled_connection(transport)
         if self._line is not None:
             self.session.push = self._line.push
 
-    def _line_for(self, transport: Any) -> Any:
-        """Return what has the connection served in compiled code; None where anything else than its socket is in between."""
-        door = getattr(transport.reactor, "door", None) if type(transport) in (LeanServer, LeanUnixServer) else None
-        if door is None or self.factory.wall is not time.time:
+    def _compiled_connection(self, transport: Any) -> Any:
+        """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
+        event_loop = getattr(transport.reactor, "door", None) if type(transport) in (LeanServer, LeanUnixServer) else None
+        if event_loop is None or self.factory.wall is not time.time:
             return None
         from hypercache.core._compiled import Line
 
         return Line(self._engine, self)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Forget everything."""
+        """Release the connection's resources."""
         if self._served:
             self._served = False
-            # What still runs for it may stop.
+            # Lets commands that are still running for this client stop.
             self.session.closing = True
             self._line = None
             self._engine.close()
             self._backlog.clear()
-            # Else it would refer to itself.
-            self.session.push = _unheard
+            # Break the reference cycle.
+            self.session.push = _discard_push
             self._replies.end()
             self.factory.forget(self)
-        elif self._refusal is not None:
+        elif self._rejection_timer is not None:
             self.factory.forget(self)
-            if self._refusal.active():
-                self._refusal.cancel()
+            if self._rejection_timer.active():
+                self._rejection_timer.cancel()
 
-    def _introduced(self, data: bytes) -> None:
-        """Take the first data, from whom the client's certificate names."""
+    def _first_data_received(self, data: bytes) -> None:
+        """On the first read, authenticate the user named by the client certificate, then handle the data."""
         del self.dataReceived
         certificate, user_of = peer_certificate(self.transport), self.factory.user_of
         if certificate is not None and user_of is not None:
@@ -162,7 +164,7 @@ class ClientProtocol(Protocol):
         self.dataReceived(data)
 
     def dataReceived(self, data: bytes) -> None:
-        """Run what was read and write all replies at once."""
+        """Execute the received commands and send all replies in one write."""
         if not self._served or self.session.closing or self._finishing:
             return
         self.factory.fed_bytes += len(data)
@@ -171,7 +173,7 @@ class ClientProtocol(Protocol):
             return
         self._backlog += data
         if len(self._backlog) > self.factory.limits.query_buffer:
-            self._cut(f"it sent over {self.factory.limits.query_buffer} bytes while blocked or paused (resp.query_buffer)")
+            self._disconnect(f"it sent over {self.factory.limits.query_buffer} bytes while blocked or paused (resp.query_buffer)")
 
     def _feed(self, data: bytes) -> None:
         factory = self.factory
@@ -180,7 +182,7 @@ class ClientProtocol(Protocol):
         self.served(replies)
 
     def served(self, replies: bytes | list[bytes]) -> None:
-        """Send the replies to what was run, long ones in pieces, and see what is to happen then."""
+        """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
         if replies:
             self._replies.write(replies)
@@ -194,73 +196,73 @@ class ClientProtocol(Protocol):
         elif self._replies.waiting_bytes and self._replies.crowded:
             self._stop_reading()
         else:
-            self._serve_directly()
+            self._enter_fast_path()
 
-    def _serve_directly(self) -> None:
-        """Have what comes next served in compiled code, where that may be."""
+    def _enter_fast_path(self) -> None:
+        """Let the compiled event loop serve the next reads, if possible."""
         if self._line is not None and self._reading and not (self._finishing or self._backlog) and self._replies.is_idle:
             transport: Any = self.transport
             transport.reactor.door.open(transport.fileno(), self._line)
 
     def push(self, message: bytes) -> None:
-        """Send what the client has not asked for, where compiled code does not."""
+        """Send a push message through the Python path."""
         self.factory.answered_bytes += len(message)
         self._replies.write(message)
         if not (self.session.closing or self._engine.stalled):
-            self._serve_directly()
+            self._enter_fast_path()
 
     def changed(self) -> None:
-        """Hear that what was run has changed something."""
+        """Run the `after_feed` hook, because commands in the compiled loop changed data."""
         self.factory.after_feed()
 
     def failed(self, error: BaseException) -> None:
-        """End the connection for a bug, which must not take the others along."""
+        """Log an unexpected exception and abort this connection, so that other clients are unaffected."""
         _log.failure("a connection failed", Failure(error))
         self.transport.abortConnection()
 
     def _wait(self) -> None:
-        """Have the commands that wait go on when they can."""
+        """Handle a stalled engine: decide whether to keep reading, and arrange for its commands to resume."""
         engine, factory = self._engine, self.factory
         waiting = engine.waiting
         self._reads_ahead = engine.blocked if waiting else factory.server.pause_until_ms > factory.wall() * 1000
         if self._reads_ahead:
             self._start_reading()
         elif not waiting or engine.behind or self._backlog:
-            # Whoever waits for its replies before it sends more costs the reactor nothing.
+            # Pause only if more input is queued. A client that waits for each reply then causes no epoll changes.
             self._stop_reading()
         if not (waiting or self._replies.blocked):
             factory.hold_back(self)
 
     def _ready(self) -> None:
-        """Go on with the replies that came."""
+        """Continue after deferred replies have become ready."""
         if not self._served or self.session.closing:
             return
         if self._finishing:
             self._feed(b"")
             self.session.closing = True
-        self._go_on()
+        self._resume()
 
     def _close(self) -> None:
-        """Close once everything went out."""
+        """Close the connection once all replies are sent."""
         if self._killed:
             return
         if self._line is not None:
             self.transport.reactor.door.close(self.transport.fileno())
             self._line = None
         if not self._replies:
-            # TLS ends when the client's word of that is read.
+            # The TLS shutdown completes only after the client's close_notify is read.
             self._start_reading()
         else:
             self._stop_reading()
         self._replies.close()
 
     def go_on(self) -> None:
-        """Run commands that were held back."""
+        """Resume commands that were held back."""
         if self._served and not self.session.closing:
-            self._go_on()
+            self._resume()
 
-    def _go_on(self) -> None:
-        """Go on after a piece of the replies went out."""
+    def _resume(self) -> None:
+        """Resume executing and reading, as far as the engine and the output buffer allow."""
         if self.session.closing:
             self._close()
             return
@@ -271,7 +273,7 @@ class ClientProtocol(Protocol):
         if not (self._reading or self._backlog) and self._may_run():
             self._start_reading()
         if not self._engine.stalled:
-            self._serve_directly()
+            self._enter_fast_path()
 
     def _may_run(self) -> bool:
         return not (self._engine.stalled or self.session.closing or self._replies.crowded)
@@ -286,7 +288,7 @@ class ClientProtocol(Protocol):
             if self._next_chunk is None or not self._next_chunk.active():
                 self._next_chunk = self.factory.clock.callLater(0, self.go_on)
 
-    def _cut(self, reason: str) -> None:
+    def _disconnect(self, reason: str) -> None:
         self.factory.cut += 1
         if not self.factory.is_draining:
             _log.warn("cutting client {address}: {reason}", address=self._addresses[0], reason=reason)
@@ -305,7 +307,7 @@ class ClientProtocol(Protocol):
     # Client, for CLIENT LIST and CLIENT KILL
 
     def describe(self) -> dict[str, str | int]:
-        """Return the fields of a CLIENT LIST line that the door knows."""
+        """Return the connection-level fields of a CLIENT LIST line."""
         socket = getattr(self.transport, "socket", None)
         return {
             "addr": self._addresses[0],
@@ -320,32 +322,32 @@ class ClientProtocol(Protocol):
 
     @property
     def buffers(self) -> tuple[int, int]:
-        """How many bytes are held that the client has sent, and how many that it has yet to read."""
+        """The sizes of the input buffer and the output buffer, in bytes."""
         return self._engine.buffered_bytes + len(self._backlog), self._replies.waiting_bytes
 
     def kill(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         self.session.closing = self._killed = True
         self._replies.drop()
         hang_up(self.transport)
-        # Whoever asks next is told that it is gone.
+        # Unregister now, so that the next command no longer sees this client.
         self.factory.forget(self)
 
     def look_again(self) -> None:
-        """Have compiled code see what others have changed of the session."""
+        """Take the connection out of the compiled loop, so that it reloads session state that other code has changed."""
         if self._line is not None:
             self.transport.reactor.door.close(self.transport.fileno())
 
     def finish(self, stall: float | None = None) -> None:
-        """Close the connection when all replies went out: the node shuts down, or no command came for too long.
+        """Close the connection once all replies are sent. Used at shutdown and on idle timeout.
 
-        The client may read nothing of them for ``stall`` seconds; None for as many as usual.
+        ``stall`` shortens the output stall timeout, in seconds; None keeps the configured one.
         """
         self._backlog.clear()
         if stall is not None:
             self._replies.hurry(stall)
         if self.session.channels:
-            # What was published before comes first.
+            # Deliver messages that were already published.
             self.session.server.channels.flush(self.session)
         if self._engine.waiting:
             self._finishing = True
@@ -355,23 +357,23 @@ class ClientProtocol(Protocol):
         self._close()
 
     def note(self) -> None:
-        """Have the session say what its client did last."""
+        """Copy the client's last command and its time from the engine to the session."""
         self._engine.note()
 
     def is_idle_since(self, moment_ms: float) -> bool:
-        """Say whether no command came since that moment."""
+        """Return whether the client is not blocked and has sent no command since ``moment_ms``."""
         return self.session.last_ms < moment_ms and self.session.blocked is None
 
 
 class ClientFactory(Factory):
-    """The clients of a node: `hypercache.resp.contracts.Clients` for the commands.
+    """Factory and registry of a node's client connections. Commands access it as `hypercache.resp.contracts.Clients`.
 
     Attributes:
-        server: what commands know of the node; set once it is wired.
-        user_of: returns the user that a client's certificate names; None where none does.
-        after_feed: called after each read of a client, when it was run.
-        accepted, rejected, cut: counters.
-        fed_bytes, answered_bytes: of them what did not go over a socket that compiled code serves.
+        server: the node context for commands; set during wiring.
+        user_of: maps a client certificate to a user name; None if certificates do not identify users.
+        after_feed: called after the commands of each read have run.
+        accepted, rejected, cut: counts of accepted, rejected and forcibly closed connections.
+        fed_bytes, answered_bytes: bytes received and sent, excluding those that the compiled event loop handled.
     """
 
     noisy = False
@@ -385,14 +387,14 @@ class ClientFactory(Factory):
         self.clients: dict[int, ClientProtocol] = {}
         self.user_of: Callable[[Certificate], str] | None = None
         self.after_feed: Callable[[], None] = _nothing
-        self._numbers = 0
-        # Those that were refused and are there yet, the oldest first.
+        self._last_id = 0
+        # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}
-        # With the pause that they saw.
+        # Clients whose commands are held back, with the pause state at that time.
         self._held_back: dict[ClientProtocol, tuple[int, bool, bool]] = {}
         self._retry: Any = None
         self._drained: Callable[[], None] | None = None
-        # Until when no client that speaks HTTP is logged.
+        # HTTP requests are not logged again before this time.
         self._quiet_until = 0.0
         self.accepted = self.rejected = self.cut = self.fed_bytes = self.answered_bytes = 0
         self._sweep = Duty(self._close_idle, clock)
@@ -406,27 +408,27 @@ class ClientFactory(Factory):
 
     @property
     def bytes_in(self) -> int:
-        """How many bytes were read from clients."""
+        """The total bytes received from clients."""
         core = self.server.core
         return self.fed_bytes + (0 if core is None else core.received)
 
     @property
     def bytes_out(self) -> int:
-        """How many bytes were answered."""
+        """The total bytes sent to clients."""
         core = self.server.core
         return self.answered_bytes + (0 if core is None else core.sent)
 
     @property
     def paused(self) -> int:
-        """How many clients wait for the end of a pause."""
+        """The number of clients that wait for CLIENT PAUSE to end."""
         return len(self._held_back) if self.server.pause_until_ms else 0
 
     def buffers(self) -> list[tuple[int, int]]:
-        """Return of each client how many bytes are held that it has sent, and how many that it has yet to read."""
+        """Return each client's input and output buffer sizes, in bytes."""
         return [client.buffers for client in self.clients.values()]
 
     def sample_rates(self) -> None:
-        """Take note of how much was done by now."""
+        """Sample the command and byte counters for the instantaneous rates."""
         server = self.server
         server.rates.sample(int(self.wall() * 1000), server.commands_processed, self.bytes_in, self.bytes_out)
 
@@ -440,7 +442,7 @@ class ClientFactory(Factory):
         return len(self.clients)
 
     def get(self, client_id: int) -> ClientProtocol | None:
-        """Return a client by its number; None where it is gone."""
+        """Return a client by id; None if it has disconnected."""
         return self.clients.get(client_id)
 
     def logPrefix(self) -> str:
@@ -448,23 +450,23 @@ class ClientFactory(Factory):
         return "resp"
 
     def doStart(self) -> None:
-        """Start to look for idle clients."""
+        """Start the idle client check."""
         super().doStart()
         self._sweep.start(1.0, now=False)
 
     def doStop(self) -> None:
-        """Stop that."""
+        """Stop the idle client check when the last port closes."""
         super().doStop()
         if not self.numPorts:
             self._sweep.stop()
 
     def buildProtocol(self, addr: IAddress | None) -> ClientProtocol:
         """Return the protocol of a new connection."""
-        self._numbers += 1
-        return ClientProtocol(self, self._numbers)
+        self._last_id += 1
+        return ClientProtocol(self, self._last_id)
 
     def drain(self, drained: Callable[[], None]) -> None:
-        """Close every connection once its replies went out, or nobody reads them; call ``drained`` when none is left."""
+        """Close each connection once its replies are sent or it stalls. Call ``drained`` when none is left."""
         self._drained = drained
         for client in self:
             client.finish(DRAIN_STALL_SECONDS)
@@ -472,11 +474,11 @@ class ClientFactory(Factory):
 
     @property
     def is_draining(self) -> bool:
-        """Whether everybody is to go."""
+        """Whether `drain` is in progress."""
         return self._drained is not None
 
     def refused(self, client: ClientProtocol) -> None:
-        """Give a client that was refused time to read that, unless there are many."""
+        """Give a rejected client time to read the error. Above `REFUSED_CLIENTS_MAX_COUNT`, close the oldest one."""
         self._refused[client] = None
         if len(self._refused) > REFUSED_CLIENTS_MAX_COUNT:
             oldest = next(iter(self._refused))
@@ -484,14 +486,14 @@ class ClientFactory(Factory):
             hang_up(oldest.transport)
 
     def forget(self, client: ClientProtocol) -> None:
-        """Take note that a connection is gone."""
+        """Unregister a closed connection."""
         self._refused.pop(client, None)
         self.clients.pop(client.session.client_id, None)
         self._held_back.pop(client, None)
         self._check_drained()
 
     def report_foreign(self, address: str) -> None:
-        """Log that a client was closed that speaks HTTP, once in `FOREIGN_REPORTS_SECONDS`: whoever does that can do it often."""
+        """Log that a client was closed for sending HTTP, at most once per `FOREIGN_REPORTS_SECONDS` to prevent log floods."""
         now = self.clock.seconds()
         if now >= self._quiet_until:
             self._quiet_until = now + FOREIGN_REPORTS_SECONDS
@@ -501,28 +503,28 @@ class ClientFactory(Factory):
             )
 
     def hold_back(self, client: ClientProtocol) -> None:
-        """Have a client go on later: CLIENT PAUSE, or the size of its replies, holds its commands back."""
-        self._held_back[client] = self._pause()
+        """Resume a client later. CLIENT PAUSE or the size of its replies is holding its commands back."""
+        self._held_back[client] = self._pause_state()
         if self._retry is None or not self._retry.active():
             self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._let_go)
 
-    def _pause(self) -> tuple[int, bool, bool]:
+    def _pause_state(self) -> tuple[int, bool, bool]:
         server = self.server
         return server.pause_until_ms, server.pause_writes_only, server.scheduler.suspended and not server.scripting.is_busy
 
     def _let_go(self) -> None:
-        """Let those go on for whom something may have changed: ten thousand that are paused cost nothing."""
-        pause = self._pause()
-        lasts = pause[0] > self.wall() * 1000 or pause[2]
+        """Resume the clients whose pause has ended or changed. Skipping the rest keeps 10,000 paused clients cheap."""
+        pause = self._pause_state()
+        still_paused = pause[0] > self.wall() * 1000 or pause[2]
         for client, seen in list(self._held_back.items()):
-            if not (lasts and seen == pause):
+            if not (still_paused and seen == pause):
                 del self._held_back[client]
                 client.go_on()
         if self._held_back and not self._retry.active():
             self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._let_go)
 
     def _check_drained(self) -> None:
-        """Report that no connection is left, where somebody waits for that."""
+        """Call the `drain` callback if no connection is left."""
         if self._drained is not None and not self.clients:
             drained, self._drained = self._drained, None
             drained()
@@ -535,15 +537,15 @@ class ClientFactory(Factory):
                     client.finish()
 
 
-def _unheard(message: bytes) -> None:
-    """Nobody is there any more."""
+def _discard_push(message: bytes) -> None:
+    """Discard a push message for a closed connection."""
 
 
 def _nothing() -> None:
-    """Do nothing after a read."""
+    """Do nothing; the default for `after_feed`."""
 
 
-def _shown(address: Any) -> str:
+def _format_address(address: Any) -> str:
     host = getattr(address, "host", None)
     if host is None:
         return f"{getattr(address, 'name', None) or 'unix'}:0"

@@ -1,4 +1,4 @@
-"""The port for clients of Redis Cluster: the same clients as at the other one, served as by one node of such a cluster."""
+"""Port for Redis Cluster clients. It shares the main port's client factory, but behaves as a Redis Cluster node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class ClusterDoor(Factory):
-    """Has clients answered by what this node is the primary of, and sent elsewhere for the rest (`Session.clustered`)."""
+    """Marks connections as `Session.clustered`: the node serves the slots it is primary for, and redirects the rest."""
 
     noisy = False
 
@@ -21,12 +21,12 @@ class ClusterDoor(Factory):
         self._clients = clients
 
     def doStart(self) -> None:
-        """Start the clients' factory."""
+        """Start the shared client factory."""
         self._clients.doStart()
         super().doStart()
 
     def doStop(self) -> None:
-        """Stop it."""
+        """Stop the shared client factory."""
         self._clients.doStop()
         super().doStop()
 

@@ -1,7 +1,7 @@
-"""Messages that exceed a frame, on their way over one link in parts (`hypercache.wire.parts`).
+"""Fragmentation and reassembly of messages that exceed one frame (`hypercache.wire.parts`).
 
-They leave one after the other on a stream of their own, as fast as the peer takes them: nothing else waits for them. A link that is
-lost takes with it what was not whole; whoever sent it hears that as of any request, and sends it again.
+Large messages are sent one after another on a dedicated stream, under its flow control, so they do not block other traffic. If the
+link is lost, incomplete messages are discarded; the sender's request fails like any other and is retried.
 """
 
 from __future__ import annotations
@@ -42,46 +42,46 @@ _log = Logger()
 
 
 def transfer_seconds(size: int) -> float:
-    """Return how much longer than another message one of ``size`` bytes may take."""
+    """Return the additional timeout for a message of ``size`` bytes, in seconds."""
     return size / MIB * FRAME_TIMEOUT_SECONDS_PER_MIB
 
 
 @implementer(IPushProducer)
 class Departures:
-    """The long messages that this side of a link sends.
+    """Splits the large outgoing messages of one link into fragments.
 
     Attributes:
-        waiting_bytes: how much of them is not on its way yet.
+        waiting_bytes: the size of the messages that are not completely sent.
     """
 
-    __slots__ = ("_link", "_number", "_parts", "_queue", "_stream", "waiting_bytes")
+    __slots__ = ("_fragments", "_link", "_number", "_queue", "_stream", "waiting_bytes")
 
     def __init__(self, link: SendingLink) -> None:
         self.waiting_bytes = 0
         self._link = link
         self._queue: deque[tuple[int, Pieces]] = deque()
-        # Of the first in the queue: the parts that are not sent.
-        self._parts: Iterator[bytes] | None = None
+        # The unsent fragments of the first queued message.
+        self._fragments: Iterator[bytes] | None = None
         self._stream: Stream | None = None
         self._number = 0
 
     def put(self, message_type: int, payload: Payload) -> None:
-        """Send a payload that exceeds a frame. It includes its extension.
+        """Queue a payload that exceeds one frame. The payload includes its extension.
 
         Raises:
-            BusyError: no stream is to be had.
-            LinkLostError: the link is gone.
+            BusyError: no stream is available.
+            LinkLostError: the link is lost.
         """
         if self._stream is None:
             stream = self._stream = self._link.streams.open()
-            stream.on_end = lambda code: self._ended(stream, code)
+            stream.on_end = lambda code: self._on_stream_end(stream, code)
             stream.register_producer(self)
         self._queue.append((message_type, payload if isinstance(payload, Pieces) else Pieces(payload)))
         self.waiting_bytes += len(payload)
-        self._go_on()
+        self._send_fragments()
 
-    def _go_on(self) -> None:
-        """Send as many parts as the stream has room for."""
+    def _send_fragments(self) -> None:
+        """Send fragments until the stream is full."""
         stream = self._stream
         while stream is not None and stream is self._stream and not stream.full:
             if not self._queue:
@@ -90,64 +90,64 @@ class Departures:
                 stream.finish()
                 return
             message_type, payload = self._queue[0]
-            if self._parts is None:
+            if self._fragments is None:
                 self._number += 1
                 size = min(TRANSFER_PART_BYTES, self._link.longest[message_type] - PART_HEAD_MAX_BYTES)
-                self._parts = cut(payload, self._number, stream.stream_id, size)
+                self._fragments = cut(payload, self._number, stream.stream_id, size)
             number = exchange_of(payload.pieces[0])
-            # The peer may have refused it at its first part, and nobody may wait for it any more.
-            part = next(self._parts, None) if number is None or self._link.exchanges.expects(number) else None
-            if part is None:
-                self._next()
+            # Skip the rest if the request is no longer pending; the peer may have rejected it at the first fragment.
+            fragment = next(self._fragments, None) if number is None or self._link.exchanges.expects(number) else None
+            if fragment is None:
+                self._pop_message()
             else:
-                stream.put(message_type, part)
+                stream.put(message_type, fragment)
 
-    def _next(self) -> tuple[int, Pieces]:
-        """Be done with the first in the queue, and return it."""
-        self._parts = None
+    def _pop_message(self) -> tuple[int, Pieces]:
+        """Remove and return the first queued message."""
+        self._fragments = None
         message_type, payload = self._queue.popleft()
         self.waiting_bytes -= len(payload)
         return message_type, payload
 
-    def _ended(self, stream: Stream, code: int) -> None:
-        """Tell who waits that nothing of theirs has arrived whole: the peer has given the stream up."""
+    def _on_stream_end(self, stream: Stream, code: int) -> None:
+        """Fail all queued messages, because the peer has reset the stream."""
         if stream is not self._stream:
             return
         self._stream = None
         while self._queue:
-            _, payload = self._next()
+            _, payload = self._pop_message()
             if code in (FINISHED, LOST):
-                # With the link all that was asked over it fails.
+                # The loss of the link already fails all pending requests.
                 continue
             number = exchange_of(payload.pieces[0])
             if number is not None:
                 self._link.exchanges.refuse(number, BusyError("the peer does not take so much now"))
-            elif (answered := reply_exchange_of(payload.pieces[0])) is not None:
-                # No code that says "not done": what was asked may have been done.
+            elif (exchange := reply_exchange_of(payload.pieces[0])) is not None:
+                # The error code must not imply "not executed", because the request may have been executed.
                 error = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "the answer is too long to be taken now")
-                self._link.put_frame(GenericError.TYPE, reply_head(answered) + error.encode_payload())
+                self._link.put_frame(GenericError.TYPE, reply_head(exchange) + error.encode_payload())
 
-    # IPushProducer, towards the stream
+    # IPushProducer, called by the stream
 
     def resumeProducing(self) -> None:
-        """Go on: the stream has room."""
-        self._go_on()
+        """Send more fragments."""
+        self._send_fragments()
 
     def pauseProducing(self) -> None:
-        """Hold back: the stream is full, which it says itself."""
+        """Do nothing; the send loop checks whether the stream is full."""
 
     def stopProducing(self) -> None:
-        """Nothing more can be sent: the stream's end says so."""
+        """Do nothing; the stream's `on_end` callback cleans up."""
 
 
 class HeldParts:
-    """What all links hold of messages that are not whole yet.
+    """Memory budget for the reassembly of fragmented messages, shared by all links.
 
     Args:
-        limit: how much that may be, in bytes; a message that is alone is always taken.
+        limit: the budget in bytes. A single message is always accepted if no other is being reassembled.
 
     Attributes:
-        held: how much room they need, in bytes: of each its whole length.
+        held: the reserved bytes, counting each message at its full size.
     """
 
     __slots__ = ("held", "limit")
@@ -158,21 +158,21 @@ class HeldParts:
 
 
 class Arrivals:
-    """The long messages that the other side of a link sends."""
+    """Reassembles the fragmented incoming messages of one link."""
 
-    __slots__ = ("_begun", "_link")
+    __slots__ = ("_assemblies", "_link")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
-        # By stream: what has begun to arrive, and until when it must be whole, by the reactor's clock.
-        self._begun: dict[int, tuple[Assembly, float]] = {}
+        # By stream id: the message being reassembled, and its deadline in reactor time.
+        self._assemblies: dict[int, tuple[Assembly, float]] = {}
 
     def take(self, event: PartArrived) -> Extended | None:
-        """Take a part; return the message once it is whole.
+        """Add a fragment. Return the message once it is complete.
 
         Raises:
-            MalformedMessageError: it is none that could come here.
-            BusyError: the message does not find room; the peer must hear of that.
+            MalformedMessageError: the fragment is not valid here.
+            BusyError: the message exceeds the budget. The caller must notify the peer.
         """
         extension = event.extension
         more = extension.more
@@ -180,11 +180,11 @@ class Arrivals:
         assert more.part is not None
         stream_id = extension.stream
         refused = more.part.offset == 0 and not self._begin(event)
-        found = self._begun.get(stream_id)
-        if found is None:
-            # Of a message that was dropped since it took too long.
+        entry = self._assemblies.get(stream_id)
+        if entry is None:
+            # A fragment of a message that timed out.
             return None
-        assembly, deadline = found
+        assembly, deadline = entry
         body = assembly.add(event.type, more.part, event.body)
         if assembly.extension.reply and assembly.extension.exchange is not None:
             self._link.exchanges.prolong(assembly.extension.exchange, deadline)
@@ -200,43 +200,43 @@ class Arrivals:
         return Extended(message, assembly.extension, assembly.total)
 
     def _begin(self, event: PartArrived) -> bool:
-        """Expect a message; return whether there is room for it."""
+        """Start reassembling a message. Return whether it fits in the budget."""
         stream_id = event.extension.stream
-        # One that was not whole was broken off.
+        # An incomplete earlier message on this stream was abandoned.
         self._drop(stream_id)
         if event.type not in LONG_TYPES or not self._link.member:
             raise MalformedMessageError("only members send in parts, and only what may be long")
         assembly = Assembly(event.type, event.extension)
         link = self._link
-        room = link.factory.parts
-        if len(self._begun) >= TRANSFERS_MAX_COUNT:
+        budget = link.factory.parts
+        if len(self._assemblies) >= TRANSFERS_MAX_COUNT:
             self._forget_ended()
         now = link.factory.clock.seconds()
-        self._begun[stream_id] = assembly, now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
-        if len(self._begun) > TRANSFERS_MAX_COUNT or (room.held and room.held + assembly.total > room.limit):
+        self._assemblies[stream_id] = assembly, now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
+        if len(self._assemblies) > TRANSFERS_MAX_COUNT or (budget.held and budget.held + assembly.total > budget.limit):
             assembly.wanted = False
         else:
-            room.held += assembly.total
+            budget.held += assembly.total
         return assembly.wanted
 
     def check_time(self, now: float) -> None:
-        """Drop what is not whole in time."""
-        late = [stream_id for stream_id, (_, deadline) in self._begun.items() if now > deadline]
-        for stream_id in late:
+        """Drop the messages whose reassembly has timed out."""
+        expired = [stream_id for stream_id, (_, deadline) in self._assemblies.items() if now > deadline]
+        for stream_id in expired:
             _log.warn("a message from {address} took too long, and is dropped", address=self._link.address)
             self._drop(stream_id)
 
     def lost(self) -> None:
-        """Drop everything: the link is gone."""
-        for stream_id in list(self._begun):
+        """Drop all incomplete messages, because the link is lost."""
+        for stream_id in list(self._assemblies):
             self._drop(stream_id)
 
     def _forget_ended(self) -> None:
-        """Drop what was begun on streams that are over."""
-        for stream_id in [each for each in self._begun if each and not self._link.streams.is_open(each)]:
+        """Drop the incomplete messages of streams that have ended."""
+        for stream_id in [each for each in self._assemblies if each and not self._link.streams.is_open(each)]:
             self._drop(stream_id)
 
     def _drop(self, stream_id: int) -> None:
-        found = self._begun.pop(stream_id, None)
-        if found is not None and found[0].wanted:
-            self._link.factory.parts.held -= found[0].total
+        entry = self._assemblies.pop(stream_id, None)
+        if entry is not None and entry[0].wanted:
+            self._link.factory.parts.held -= entry[0].total

@@ -1,9 +1,11 @@
-"""The streams of one link: bulk transfers side by side, none of which can hold up another.
+"""Stream multiplexer: concurrent bulk transfers on one link, without head-of-line blocking.
 
-A stream carries messages. Its sender may have `STREAM_WINDOW_COUNT` messages and `STREAM_WINDOW_BYTES` under way that the receiver
-has not handled; WindowUpdate gives more. Ids are odd for who dialled, even for who listens. Each side ends its half by one
-StreamReset: with code 0 when it has sent all, with another to give up both halves; when both have, the id is free again. Answers do
-not travel on streams: the number of their exchange says whose they are.
+A stream carries messages under credit-based flow control. The sender may have `STREAM_WINDOW_COUNT` messages and
+`STREAM_WINDOW_BYTES` outstanding that the receiver has not handled; WindowUpdate grants more credit. The dialling side uses odd
+stream ids and the accepting side even ones.
+
+Each side closes its half with one StreamReset: code 0 after it has sent everything, or another code to abort both halves. The id is
+free once both sides have done so. Responses do not use streams; they are matched by request number.
 """
 
 from __future__ import annotations
@@ -30,31 +32,31 @@ __all__ = ["CANCELLED", "FINISHED", "LOST", "OVERLOADED", "OVERRUN", "REFUSED", 
 
 _IDS: Final = 1 << 16
 _OPEN_MAX: Final = _IDS // 4
-"""Half of a side's ids. An id then rests until others have been opened whose ends were sent behind all that belonged to it."""
+"""Half of one side's ids. An id is thus reused only after other streams were opened and closed after its last frame."""
 _REASON_MAX_CHARACTERS: Final = 63
-"""What fits the length byte of a reason whatever its characters are."""
+"""Fits the one-byte length field even if every character takes 4 bytes in UTF-8."""
 
 _log = Logger()
 
 
 class Streams:
-    """The streams of one link.
+    """Multiplexes the streams of one link.
 
-    The bytes are shared fairly: the stream that has been served the least goes next, for `STREAM_SHARE_BYTES` or one frame. One
-    that had nothing to send, or no credit, starts level with the others when it has again: it saves up nothing.
+    Scheduling is fair queueing: the stream that has sent the fewest bytes goes next, for `STREAM_SHARE_BYTES` or one frame. A
+    stream that was idle or out of credit restarts level with the others, so it cannot save up bandwidth.
 
-    The memory is bounded: there are so many streams, each holds a window, and where all together hold `STREAMS_HELD_MAX_BYTES` the
-    one that holds the most is given up.
+    Memory is limited by the number of streams and their windows. If all streams together buffer `STREAMS_HELD_MAX_BYTES`, the one
+    that buffers the most is reset.
 
     Args:
-        most: how many the peer may have open; of this side's own there are no more either.
-        send_urgent: sends a message of the link's own, before all others.
-        stir: called when there is something to send: `take` must be called soon.
+        most: the maximum number of open streams per side.
+        send_urgent: sends a link control message ahead of all others.
+        stir: called when there are frames to send. The link must then call `take` soon.
 
     Attributes:
-        metrics: the figures.
-        send_urgent: as given.
-        held_bytes: how much came on all streams and is not handled.
+        metrics: the node's message metrics.
+        send_urgent: see the argument.
+        held_bytes: the received bytes on all streams that are not handled yet.
     """
 
     def __init__(
@@ -69,20 +71,20 @@ class Streams:
         self.metrics = metrics
         self.send_urgent = send_urgent
         self.held_bytes = 0
-        self._stir = stir
-        self._most = min(most, _OPEN_MAX)
+        self._schedule_flush = stir
+        self._max_open = min(most, _OPEN_MAX)
         self._parity = 1 if dialled else 0
         self._next = 1 if dialled else 2
         self._open: dict[int, Stream] = {}
-        # How many of them the peer opened.
-        self._theirs = 0
+        # The number of open streams that the peer opened.
+        self._peer_opened = 0
         self._lost = False
-        # Those that wait for their turn, the least served first, and those that have ended since; the number breaks ties.
-        self._turns: list[tuple[int, int, Stream]] = []
-        self._numbers = count()
-        # How many wait.
+        # Heap of (bytes served, tie-breaker, stream) for streams that wait to send. Ended streams are removed lazily.
+        self._schedule: list[tuple[int, int, Stream]] = []
+        self._tie_breaker = count()
+        # The number of live entries in that heap.
         self._queued = 0
-        # How much the stream whose turn is or was last had been served before it, and the most that any has been.
+        # Virtual time: the `served` of the last scheduled stream before it sent, and the maximum `served` of any stream.
         self._level = 0
         self._highest = 0
 
@@ -91,41 +93,40 @@ class Streams:
 
     @property
     def ready(self) -> bool:
-        """Whether any stream may send something."""
+        """Whether any stream has frames to send."""
         return self._queued > 0
 
     def open(self) -> Stream:
-        """Return a new stream of this side's.
+        """Open a stream.
 
         Raises:
-            BusyError: so many are open that the peer would refuse.
-            LinkLostError: the link is gone.
+            BusyError: the stream limit is reached, so the peer would reject it.
+            LinkLostError: the link is lost.
         """
         if self._lost:
             raise LinkLostError("the link is lost")
-        if len(self._open) - self._theirs >= self._most:
+        if len(self._open) - self._peer_opened >= self._max_open:
             self.metrics.refused_requests += 1
-            raise BusyError(f"{self._most} streams are open already")
+            raise BusyError(f"{self._max_open} streams are open already")
         number = self._next
         while number in self._open:
-            number = self._after(number)
-        self._next = self._after(number)
+            number = self._next_id(number)
+        self._next = self._next_id(number)
         stream = self._open[number] = Stream(self, number, opened_here=True)
         return stream
 
     def is_open(self, stream_id: int) -> bool:
-        """Say whether anything can still come on a stream."""
+        """Return whether messages can still arrive on a stream."""
         stream = self._open.get(stream_id)
         return stream is not None and stream.ended is None and not stream.given_up
 
     # Receiving
 
     def arrived(self, stream_id: int, size: int) -> Stream | None:
-        """Return the stream of a message that came, None where the message is to be dropped.
+        """Account for a received message and return its stream; None if the message must be dropped.
 
-        Whoever gets a stream calls its `Stream.received`, or has the message handled and calls `Stream.consumed` then.
-
-        ``size`` is as of `Stream.deliver`.
+        The caller must then call `Stream.received`, or handle the message and call `Stream.consumed`. ``size`` is as for
+        `Stream.deliver`.
         """
         stream = self._open.get(stream_id)
         if stream is None:
@@ -133,76 +134,77 @@ class Streams:
             if stream is None:
                 return None
         if stream.given_up:
-            # It was sent before the peer knew.
+            # The peer sent this before it saw the reset.
             return None
         if stream.ended is not None:
             self.metrics.refused_stream_messages += 1
             return None
         while self.held_bytes >= STREAMS_HELD_MAX_BYTES:
-            most = max(stream, *self._open.values(), key=_held_bytes)
-            self._break_off(most, OVERLOADED, "too much waits to be handled, and the most of it on this stream")
-            if most is stream:
+            largest = max(stream, *self._open.values(), key=_held_bytes)
+            self._abort(largest, OVERLOADED, "too much waits to be handled, and the most of it on this stream")
+            if largest is stream:
                 return None
         if not stream.deliver(size):
-            self._break_off(stream, OVERRUN, "more was sent than the window allows")
+            self._abort(stream, OVERRUN, "more was sent than the window allows")
             return None
         return stream
 
     def skipped(self, stream_id: int, size: int, *, told: bool) -> None:
-        """Account for a message that came and is not handled: refused by a layer, or of an unknown type.
+        """Account for a received message that is not handled, because a layer rejected it or its type is unknown.
 
         Args:
-            stream_id: as the frame says.
-            size: as of `arrived`.
-            told: whether its sender is told which message that was; else the transfer would have a hole, and is given up.
+            stream_id: the stream id in the frame.
+            size: as for `arrived`.
+            told: whether the sender gets an error that identifies the message. If not, the transfer would have an undetected gap,
+                so the stream is reset.
         """
         stream = self.arrived(stream_id, size)
         if stream is None:
             return
         stream.consumed(size)
         if not told:
-            self._break_off(stream, REFUSED, "a message was refused")
+            self._abort(stream, REFUSED, "a message was refused")
 
     def credited(self, update: WindowUpdate) -> None:
-        """Take the peer's credit for a stream; of one that has ended it is late."""
+        """Handle a WindowUpdate. One for a stream that has ended is ignored."""
         stream = self._open.get(update.stream)
         if stream is not None:
             stream.credited(update)
 
     def was_reset(self, reset: StreamReset) -> None:
-        """Take the end of the peer's half; where it gives up, this half ends too."""
+        """Handle a StreamReset, which closes the peer's half. An abort closes this half too."""
         stream = self._open.get(reset.stream)
         if stream is None:
             return
         if reset.code == FINISHED:
             if stream.ended is None:
                 stream.ended = FINISHED
-                self._forget_if_over(stream)
+                self._release_if_closed(stream)
                 stream.peer_finished()
             return
         stream.ended = reset.code
-        self._forget_if_over(stream)
+        self._release_if_closed(stream)
         if not stream.given_up:
             stream.reset(reset.code)
             stream.tell_end(reset.code)
 
     def _opened(self, stream_id: int) -> Stream | None:
-        """Return the stream that the peer opens by this message; None where it may not."""
+        """Create the stream that the peer opens with this message; None if it is not allowed."""
         if stream_id % 2 == self._parity or self._lost:
-            # Of a stream that this side opened and both have ended.
+            # A late message on a stream that this side opened and both sides have closed.
             self.metrics.refused_stream_messages += 1
             return None
-        if self._theirs >= self._most:
+        if self._peer_opened >= self._max_open:
             self.metrics.refused_stream_messages += 1
-            self.send_urgent(StreamReset(stream_id, REFUSED, f"{self._most} streams are open already"))
+            self.send_urgent(StreamReset(stream_id, REFUSED, f"{self._max_open} streams are open already"))
             return None
         stream = self._open[stream_id] = Stream(self, stream_id, opened_here=False)
-        self._theirs += 1
+        self._peer_opened += 1
         return stream
 
-    def _break_off(self, stream: Stream, code: int, reason: str) -> None:
-        """Give up a stream for what came on it."""
-        # Not louder: a peer can cause it any number of times.
+    def _abort(self, stream: Stream, code: int, reason: str) -> None:
+        """Reset a stream because of a message received on it."""
+        # Debug level, because a peer can trigger this any number of times.
         _log.debug("stream {id} is given up: {reason}", id=stream.stream_id, reason=reason)
         self.metrics.refused_stream_messages += 1
         stream.reset(code, reason)
@@ -211,28 +213,28 @@ class Streams:
     # Sending
 
     def wake(self, stream: Stream) -> None:
-        """Give a stream its turn among those that send."""
+        """Schedule a stream for sending, if it has anything to send."""
         if not stream.queued and (stream.can_send or stream.is_drained):
             stream.queued = True
             self._queued += 1
             stream.served = max(stream.served, self._level)
-            heappush(self._turns, (stream.served, next(self._numbers), stream))
-            self._stir()
+            heappush(self._schedule, (stream.served, next(self._tie_breaker), stream))
+            self._schedule_flush()
 
-    def take(self, most_bytes: int, *, refill: bool = True) -> list[tuple[int, bytes]]:
-        """Return the next frames of all streams that may send.
+    def take(self, max_bytes: int, *, refill: bool = True) -> list[tuple[int, bytes]]:
+        """Remove and return the next frames of the streams that can send.
 
-        The end of a stream's half comes behind its messages here, for an urgent frame would overtake them.
+        A stream's closing StreamReset is emitted here, after its messages, because an urgent frame would overtake them.
 
         Args:
-            most_bytes: about how much; the last share is not cut short.
-            refill: whether producers are asked for more; not where the link closes.
+            max_bytes: the approximate limit. The last stream's share is not truncated.
+            refill: whether to resume producers. False while the link closes.
         """
         frames: list[tuple[int, bytes]] = []
         stopped: list[Stream] = []
         sent = 0
-        while self._queued and sent < most_bytes:
-            served, _, stream = heappop(self._turns)
+        while self._queued and sent < max_bytes:
+            served, _, stream = heappop(self._schedule)
             if not stream.queued:
                 continue
             self._level = served
@@ -245,7 +247,7 @@ class Streams:
             stream.served = served
             self._highest = max(self._highest, served)
             if stream.can_send:
-                heappush(self._turns, (served, next(self._numbers), stream))
+                heappush(self._schedule, (served, next(self._tie_breaker), stream))
                 continue
             self._unqueue(stream)
             stopped.append(stream)
@@ -253,8 +255,8 @@ class Streams:
                 stream.closed = True
                 self.metrics.meter(StreamReset.TYPE).sent += 1
                 frames.append((StreamReset.TYPE, PLAIN_HEAD + StreamReset(stream.stream_id, FINISHED, "").encode_payload()))
-                self._forget_if_over(stream)
-        # Only now, for producers may put in more.
+                self._release_if_closed(stream)
+        # After the loop, because producers may queue more frames.
         if refill:
             for stream in stopped:
                 stream.steer_producer()
@@ -265,14 +267,14 @@ class Streams:
             stream.queued = False
             self._queued -= 1
             if not self._queued:
-                # Nobody waits, so nobody is owed anything.
+                # No stream is waiting, so past usage no longer matters.
                 self._level = self._highest
-                self._turns.clear()
+                self._schedule.clear()
 
     # Ending
 
     def give_up(self, stream: Stream, code: int, reason: str) -> None:
-        """Tell the peer that a stream is given up, where it does not know of its end already."""
+        """Send a StreamReset that aborts a stream, unless the peer never saw the stream or has already closed it."""
         self._unqueue(stream)
         if self._open.get(stream.stream_id) is not stream:
             return
@@ -282,34 +284,34 @@ class Streams:
             return
         stream.closed = True
         self.send_urgent(StreamReset(stream.stream_id, code, reason[:_REASON_MAX_CHARACTERS]))
-        self._forget_if_over(stream)
+        self._release_if_closed(stream)
 
     def drop(self, stream: Stream) -> None:
-        """Forget a stream that the peer has never heard of."""
+        """Remove a stream that the peer has never seen."""
         stream.closed = True
         del self._open[stream.stream_id]
 
     def lost(self) -> None:
-        """Have all streams end: the link is gone."""
+        """End all streams, because the link is lost."""
         self._lost = True
         streams = list(self._open.values())
         self._open.clear()
-        self._theirs = self._queued = 0
-        self._turns.clear()
+        self._peer_opened = self._queued = 0
+        self._schedule.clear()
         for stream in streams:
             stream.queued = False
             stream.lost()
 
-    def _after(self, number: int) -> int:
+    def _next_id(self, number: int) -> int:
         following = number + 2
         return following if following < _IDS else (1 if self._parity else 2)
 
-    def _forget_if_over(self, stream: Stream) -> None:
-        """Let an id be used again once both halves have ended and everything is sent."""
+    def _release_if_closed(self, stream: Stream) -> None:
+        """Free a stream's id once both halves are closed."""
         if stream.closed and stream.ended is not None and self._open.get(stream.stream_id) is stream:
             del self._open[stream.stream_id]
             if not stream.opened_here:
-                self._theirs -= 1
+                self._peer_opened -= 1
 
 
 def _held_bytes(stream: Stream) -> int:

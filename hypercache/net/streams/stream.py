@@ -1,8 +1,8 @@
-"""One side of one stream: what waits to be sent, what is held of the peer's, and the credit for both.
+"""One endpoint of a stream: its send queue and credit-based flow control.
 
-The credit never comes to a standstill. A message may be sent while any credit is left, however long it is: the credit goes below
-nothing then, and the receiver allows that. The receiver returns credit when half the window is handled, and at once for whatever is
-handled while the window is used up. So a sender waits only for a receiver that holds a whole window of messages.
+Flow control cannot deadlock. A message of any size may be sent while any credit is left; the credit then goes negative, which the
+receiver allows. The receiver returns credit when half the window has been handled, or after every handled message while the window
+is exhausted. A sender therefore blocks only if the receiver holds a full window of unhandled messages.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 FINISHED: Final = 0
-"""StreamReset codes: the sender has sent all;"""
+"""StreamReset code: the sender has sent everything."""
 CANCELLED: Final = 1
-"""the sender gives the stream up;"""
+"""StreamReset code: the sender aborts the stream."""
 REFUSED: Final = 2
-"""there are too many streams;"""
+"""StreamReset code: too many streams are open."""
 OVERRUN: Final = 3
-"""the peer sent more than it was allowed;"""
+"""StreamReset code: the peer exceeded its window."""
 LOST: Final = 4
-"""the link is gone (never sent);"""
+"""The link is lost. This code is never sent."""
 OVERLOADED: Final = 5
-"""all streams together hold too much, and this one the most."""
+"""StreamReset code: the streams together buffer too much, and this one buffers the most."""
 
 _CREDIT_MAX: Final = 1 << 31
 _U32_MAX: Final = (1 << 32) - 1
@@ -43,37 +43,37 @@ _log = Logger()
 
 
 class Stream:
-    """One side of one stream; `hypercache.net.streams.multiplexer.Streams` makes them.
+    """One endpoint of a stream, created by `hypercache.net.streams.multiplexer.Streams`.
 
     Attributes:
-        stream_id: its number.
-        opened_here: whether this side opened it.
-        known: the peer knows of it: something was sent or came.
-        finished: nothing more can be put in.
-        closed: the peer has been told so, behind all that was put in.
-        ended: the code with which the peer ended its half; None while it has not.
-        given_up: both halves are: what waited is not sent, what comes is dropped.
-        on_end: called with `FINISHED` when the peer has sent all, and with another code when the stream is over before both sides
-            have; not after this side's own `reset`. Where nobody asks for that, this side's half of a stream that the peer opened
-            ends by itself when the peer has ended and all is handled.
-        on_message: takes the peer's messages, ``on_message(message, consumed)``, where the handlers of their types shall not;
-            ``consumed`` is called, once, when the message is handled.
-        queued: it waits for its turn to send.
-        served: how much it has sent, on the scale by which `Streams` is fair, in bytes.
+        stream_id: the stream's id.
+        opened_here: whether this side opened the stream.
+        known: the peer knows of the stream, because a message was sent or received.
+        finished: no more messages can be queued.
+        closed: the closing StreamReset has been sent, after all queued messages.
+        ended: the code with which the peer closed its half; None while that is open.
+        given_up: the stream was aborted. Queued and arriving messages are dropped.
+        on_end: called with `FINISHED` when the peer has sent everything, or with another code if the stream is aborted, except by
+            this side's own `reset`. If it is None and the peer opened the stream, this half closes automatically once the peer has
+            finished and all messages are handled.
+        on_message: if set, ``on_message(message, consumed)`` receives the messages instead of the handlers of their types. It must
+            call ``consumed`` once, when the message is handled.
+        queued: the stream is scheduled to send.
+        served: the bytes sent, in the virtual time of the fair scheduler.
     """
 
     __slots__ = (
         "_bytes_credit",
         "_count_credit",
-        "_held_bytes",
-        "_held_count",
         "_outbox",
         "_outbox_bytes",
-        "_owed_bytes",
-        "_owed_count",
         "_producer",
+        "_producer_paused",
         "_streams",
-        "_told_to_pause",
+        "_unhandled_bytes",
+        "_unhandled_count",
+        "_unreturned_bytes",
+        "_unreturned_count",
         "closed",
         "ended",
         "finished",
@@ -104,26 +104,26 @@ class Stream:
         self._outbox_bytes = 0
         self._count_credit = STREAM_WINDOW_COUNT
         self._bytes_credit = STREAM_WINDOW_BYTES
-        # What came and is not handled; what is handled, and the peer has no credit for yet.
-        self._held_count = 0
-        self._held_bytes = 0
-        self._owed_count = 0
-        self._owed_bytes = 0
+        # Messages received but not handled, and messages handled whose credit has not been returned yet.
+        self._unhandled_count = 0
+        self._unhandled_bytes = 0
+        self._unreturned_count = 0
+        self._unreturned_bytes = 0
         self._producer: Any = None
-        self._told_to_pause = False
+        self._producer_paused = False
 
     # Sending
 
     @property
     def full(self) -> bool:
-        """Whether `put` would refuse."""
+        """Whether the send queue is full, so that `put` would raise."""
         return len(self._outbox) >= STREAM_OUTBOX_MAX_COUNT or self._outbox_bytes >= STREAM_WINDOW_BYTES
 
     def put(self, message_type: int, payload: bytes) -> None:
-        """Send a frame of version 0x02. ``payload`` is the extension, with this stream's id, and the body.
+        """Queue a version 0x02 frame. ``payload`` is the extension, with this stream's id, followed by the body.
 
         Raises:
-            BusyError: `STREAM_OUTBOX_MAX_COUNT` messages, or `STREAM_WINDOW_BYTES`, wait already for the peer's credit.
+            BusyError: `STREAM_OUTBOX_MAX_COUNT` messages or `STREAM_WINDOW_BYTES` are already waiting for credit.
             LinkLostError: the stream has ended.
         """
         if self.finished:
@@ -137,20 +137,20 @@ class Stream:
         self.steer_producer()
 
     def register_producer(self, producer: Any) -> None:
-        """Have an `IPushProducer` paused while the stream is full, resumed when it is empty, and stopped when it is given up."""
+        """Register an `IPushProducer`. It is paused when the queue is full, resumed when empty, and stopped on abort."""
         if self.finished:
             producer.stopProducing()
             return
         self._producer = producer
-        self._told_to_pause = False
+        self._producer_paused = False
         self.steer_producer()
 
     def unregister_producer(self) -> None:
-        """Leave the producer alone from now on."""
+        """Unregister the producer."""
         self._producer = None
 
     def finish(self) -> None:
-        """End this half when everything is sent."""
+        """Close this half once all queued messages are sent."""
         if self.finished:
             return
         self.finished = True
@@ -158,46 +158,46 @@ class Stream:
         if self.known or self._outbox:
             self._streams.wake(self)
         else:
-            # The peer never heard of it, and could not end its half.
+            # The peer has never seen the stream, so it would never close its half.
             self._streams.drop(self)
             self.ended = FINISHED
             self.tell_end(FINISHED)
 
     def reset(self, code: int = CANCELLED, reason: str = "") -> None:
-        """Give both halves up: what waits is not sent, what comes is dropped.
+        """Abort both halves. Queued and arriving messages are dropped.
 
-        The peer is told ``code``, which is not `FINISHED`.
+        ``code`` is sent to the peer and must not be `FINISHED`.
         """
         assert code != FINISHED
         if self.given_up:
             return
         self.given_up = True
-        self._break_off()
+        self._abort()
         self._streams.give_up(self, code, reason)
 
     def lost(self) -> None:
-        """Take note that the link is gone."""
-        told = not self.given_up
+        """Abort the stream, because the link is lost."""
+        notify = not self.given_up
         self.given_up = self.closed = True
         self.ended = LOST
-        self._break_off()
-        if told:
+        self._abort()
+        if notify:
             self.tell_end(LOST)
 
-    # Towards the link
+    # Called by the multiplexer and the dispatcher
 
     @property
     def can_send(self) -> bool:
-        """Whether there is something to send, and credit for it."""
+        """Whether a message is queued and there is credit to send it."""
         return bool(self._outbox) and self._count_credit > 0 and self._bytes_credit > 0
 
     @property
     def is_drained(self) -> bool:
-        """Whether all was put in and is sent, and the peer must be told."""
+        """Whether the stream is finished and its queue is empty, so that the closing StreamReset is due."""
         return self.finished and not self._outbox and not self.closed
 
     def next_frame(self) -> tuple[int, bytes]:
-        """Return the next frame; only where `can_send`."""
+        """Remove and return the next frame. Requires `can_send`."""
         frame = self._outbox.popleft()
         size = len(frame[1])
         self._outbox_bytes -= size
@@ -207,117 +207,118 @@ class Stream:
         return frame
 
     def steer_producer(self) -> None:
-        """Pause the producer of a stream that is full, have that of one that is empty go on."""
+        """Pause the producer if the queue is full, and resume it once the queue is empty."""
         producer = self._producer
         if producer is None:
             return
-        if self._told_to_pause:
+        if self._producer_paused:
             if not self._outbox:
-                self._told_to_pause = False
+                self._producer_paused = False
                 self._call(producer.resumeProducing)
         elif self.full:
-            self._told_to_pause = True
+            self._producer_paused = True
             self._call(producer.pauseProducing)
 
     def credited(self, update: WindowUpdate) -> None:
-        """Take the peer's credit."""
+        """Add the credit from a WindowUpdate."""
         self._count_credit = min(self._count_credit + update.messages, _CREDIT_MAX)
         self._bytes_credit = min(self._bytes_credit + update.bytes, _CREDIT_MAX)
         self._streams.wake(self)
 
     @property
     def held_bytes(self) -> int:
-        """How much came and is not handled."""
-        return self._held_bytes
+        """The received bytes that are not handled yet."""
+        return self._unhandled_bytes
 
     def deliver(self, size: int) -> bool:
-        """Account for a message that came; return whether the peer was allowed to send it.
+        """Account for a received message. Return whether it was within the peer's window.
 
         Args:
-            size: of its payload, in bytes, as the peer counts it: inflated, with the extension, without a signature.
+            size: the payload size as the peer counts it: decompressed, with the extension, without a signature.
         """
-        if self._is_used_up:
+        if self._window_exhausted:
             return False
         self.known = True
-        self._held_count += 1
-        self._held_bytes += size
+        self._unhandled_count += 1
+        self._unhandled_bytes += size
         self._streams.held_bytes += size
-        if self._owed_count and self._is_used_up:
+        if self._unreturned_count and self._window_exhausted:
             self._return_credit()
         return True
 
     def received(self, message: Message, size: int) -> bool:
-        """Give a message that was delivered to whoever takes this stream's; return False where the handler of its type must."""
+        """Pass a delivered message to `on_message`. Return False if that is unset, so that the type's handler must get it."""
         if self.on_message is None:
             return False
         try:
             self.on_message(message, partial(self.consumed, size))
-        except Exception:  # noqa: BLE001 - who takes it has a fault; the link's other streams belong to others
+        except Exception:  # noqa: BLE001 - a failing callback must not affect the link's other streams
             _log.failure("a message of stream {id} could not be taken", id=self.stream_id)
             self.reset(CANCELLED, "its receiver failed")
             self.tell_end(CANCELLED)
         return True
 
     def consumed(self, size: int) -> None:
-        """Account for a message that is handled, and give the peer credit where it is time for that.
+        """Account for a handled message, and return credit to the peer if that is due.
 
-        ``size`` is as it was delivered.
+        ``size`` is the value that was passed to `deliver`.
         """
-        if not self._held_count:
+        if not self._unhandled_count:
             return
-        self._held_count -= 1
-        self._held_bytes -= size
+        self._unhandled_count -= 1
+        self._unhandled_bytes -= size
         self._streams.held_bytes -= size
-        self._owed_count += 1
-        self._owed_bytes += size
-        half = self._owed_count * 2 >= STREAM_WINDOW_COUNT or self._owed_bytes * 2 >= STREAM_WINDOW_BYTES
-        if half or self._is_used_up:
+        self._unreturned_count += 1
+        self._unreturned_bytes += size
+        half = self._unreturned_count * 2 >= STREAM_WINDOW_COUNT or self._unreturned_bytes * 2 >= STREAM_WINDOW_BYTES
+        if half or self._window_exhausted:
             self._return_credit()
         if self.ended == FINISHED:
-            self._end_by_itself()
+            self._auto_finish()
 
     def peer_finished(self) -> None:
-        """Take note that the peer has sent all."""
+        """Handle the peer's normal close of its half."""
         if self.given_up:
             return
         if self.on_end is not None:
             self.tell_end(FINISHED)
         else:
-            self._end_by_itself()
+            self._auto_finish()
 
     def tell_end(self, code: int) -> None:
-        """Tell whoever wants to know that the stream ends."""
+        """Call `on_end`, if it is set."""
         if self.on_end is not None:
             self._call(self.on_end, code)
 
     @property
-    def _is_used_up(self) -> bool:
-        """Whether the peer, as far as it can be known here, has no credit left."""
+    def _window_exhausted(self) -> bool:
+        """Whether the peer has no credit left, as far as this side can tell."""
         return (
-            self._held_count + self._owed_count >= STREAM_WINDOW_COUNT or self._held_bytes + self._owed_bytes >= STREAM_WINDOW_BYTES
+            self._unhandled_count + self._unreturned_count >= STREAM_WINDOW_COUNT
+            or self._unhandled_bytes + self._unreturned_bytes >= STREAM_WINDOW_BYTES
         )
 
     def _return_credit(self) -> None:
-        count, self._owed_count = self._owed_count, 0
-        size, self._owed_bytes = self._owed_bytes, 0
+        count, self._unreturned_count = self._unreturned_count, 0
+        size, self._unreturned_bytes = self._unreturned_bytes, 0
         if self.ended is not None or self.given_up:
             return
-        # One message may be longer than the field can say together with others.
+        # One large message can push the total beyond the 32-bit field.
         while size > _U32_MAX:
             self._streams.send_urgent(WindowUpdate(self.stream_id, 0, _U32_MAX))
             size -= _U32_MAX
         self._streams.send_urgent(WindowUpdate(self.stream_id, count, size))
 
-    def _end_by_itself(self) -> None:
-        if not self.opened_here and self.on_end is None and not self._held_count:
+    def _auto_finish(self) -> None:
+        if not self.opened_here and self.on_end is None and not self._unhandled_count:
             self.finish()
 
-    def _break_off(self) -> None:
+    def _abort(self) -> None:
         self.finished = True
         self._outbox.clear()
         self._outbox_bytes = 0
-        self._streams.held_bytes -= self._held_bytes
-        self._held_count = self._held_bytes = self._owed_count = self._owed_bytes = 0
+        self._streams.held_bytes -= self._unhandled_bytes
+        self._unhandled_count = self._unhandled_bytes = self._unreturned_count = self._unreturned_bytes = 0
         producer, self._producer = self._producer, None
         if producer is not None:
             self._call(producer.stopProducing)
@@ -325,5 +326,5 @@ class Stream:
     def _call(self, function: Callable[..., object], *arguments: object) -> None:
         try:
             function(*arguments)
-        except Exception:  # noqa: BLE001 - whose stream it is has a fault; the link's other streams belong to others
+        except Exception:  # noqa: BLE001 - a failing callback must not affect the link's other streams
             _log.failure("whoever has stream {id} failed", id=self.stream_id)

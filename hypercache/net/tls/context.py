@@ -1,4 +1,4 @@
-"""From the files of a port to OpenSSL's contexts, with a sentence for whatever may be wrong with them."""
+"""Builds OpenSSL contexts from a port's certificate files, with a clear error for each misconfiguration."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
     from hypercache.config import TLSSettings
 
 _CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
-"""Of TLS 1.2: forward secrecy and authenticated encryption alone. TLS 1.3 has no others."""
+"""TLS 1.2 cipher suites: only those with forward secrecy and AEAD. All TLS 1.3 suites have both."""
 
 _OPTIONS: Final = SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_TICKET
-_MINIMA: Final = {"1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS1_3_VERSION}
+_MIN_VERSIONS: Final = {"1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS1_3_VERSION}
 
 
 class Certificates(msgspec.Struct, frozen=True):
-    """What the files of a port hold.
+    """The contents of a port's certificate files.
 
     Attributes:
-        chain: the port's own certificate, then those of its intermediate authorities.
-        key: its private key.
-        authorities: who may sign the peers' certificates.
+        chain: the port's own certificate, followed by its intermediate CAs.
+        key: the private key.
+        authorities: the CAs that are trusted to sign peer certificates.
     """
 
     chain: tuple[Any, ...]
@@ -41,12 +41,12 @@ class Certificates(msgspec.Struct, frozen=True):
 
 
 def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
-    """Refuse settings that contradict each other.
+    """Check that the TLS settings are consistent.
 
-    ``section`` names them in errors; a port that ``dials`` opens connections, too.
+    ``section`` names them in errors. ``dials`` means that the port also makes outgoing connections.
 
     Raises:
-        ConfigurationError: they do; the text says how to go on.
+        ConfigurationError: they are inconsistent. The message says how to fix them.
     """
     if not settings.certificate:
         given = [name for name in ("key", "ca") if getattr(settings, name)]
@@ -67,13 +67,13 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
 
 
 def make_contexts(settings: TLSSettings, section: str, *, dials: bool) -> tuple[x509.Certificate, SSL.Context, SSL.Context | None]:
-    """Read the files of a port, and make of them what it speaks TLS with. The arguments are as of `check_settings`.
+    """Read a port's files and build its TLS contexts. The arguments are as for `check_settings`.
 
     Returns:
-        The port's own certificate, the context of connections that are accepted, and of those that are opened; None where none are.
+        The port's own certificate, the server context, and the client context (None unless ``dials``).
 
     Raises:
-        ConfigurationError: the files will not do.
+        ConfigurationError: the files are invalid.
     """
     certificates = read_certificates(settings, section)
     accepting = server_context(certificates, settings, section)
@@ -81,10 +81,10 @@ def make_contexts(settings: TLSSettings, section: str, *, dials: bool) -> tuple[
 
 
 def read_certificates(settings: TLSSettings, section: str) -> Certificates:
-    """Read the files of a port.
+    """Read a port's certificate chain, key and CAs.
 
     Raises:
-        ConfigurationError: one cannot be read, holds something else, or they do not belong together.
+        ConfigurationError: a file is unreadable or invalid, or the key does not match the certificate.
     """
     chain = read_chain(f"{section}.certificate", settings.certificate)
     key = read_key(f"{section}.key", settings.key)
@@ -98,10 +98,10 @@ def read_certificates(settings: TLSSettings, section: str) -> Certificates:
 
 
 def server_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
-    """Return the context of connections that are accepted.
+    """Return the context for incoming connections.
 
     Raises:
-        ConfigurationError: OpenSSL does not take the certificates.
+        ConfigurationError: OpenSSL rejects the certificates.
     """
     modes = {
         "none": SSL.VERIFY_NONE,
@@ -112,27 +112,27 @@ def server_context(certificates: Certificates, settings: TLSSettings, section: s
 
 
 def client_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
-    """Return the context of connections that are opened: the listener's chain is verified always.
+    """Return the context for outgoing connections, which always verifies the server's chain.
 
     Raises:
-        ConfigurationError: OpenSSL does not take the certificates.
+        ConfigurationError: OpenSSL rejects the certificates.
     """
     return _context(certificates, settings, section, SSL.VERIFY_PEER)
 
 
 def _context(certificates: Certificates, settings: TLSSettings, section: str, mode: int) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
-    context.set_min_proto_version(_MINIMA[settings.minimum])
+    context.set_min_proto_version(_MIN_VERSIONS[settings.minimum])
     context.set_cipher_list(_CIPHERS)
     context.set_options(_OPTIONS)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-    # A session that is taken up again is not verified again: a certificate could outlive its end, or its CA.
+    # A resumed session is not verified again, so it could outlive the certificate's expiry or the removal of its CA.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_session_id(section.encode())
     try:
-        leaf, *others = certificates.chain
+        leaf, *intermediates = certificates.chain
         context.use_certificate(leaf)
-        for each in others:
+        for each in intermediates:
             context.add_extra_chain_cert(each)
         context.use_privatekey(certificates.key)
         context.check_privatekey()
@@ -143,20 +143,20 @@ def _context(certificates: Certificates, settings: TLSSettings, section: str, mo
     for each in certificates.authorities:
         store.add_cert(crypto.X509.from_cryptography(each))
 
-    def judge(connection: SSL.Connection, certificate: crypto.X509, code: int, depth: int, is_good: int) -> bool:
-        if not is_good:
+    def verify(connection: SSL.Connection, certificate: crypto.X509, code: int, depth: int, is_valid: int) -> bool:
+        if not is_valid:
             raise TLSRefusedError(verdict(certificate.to_cryptography(), code, depth, f"{section}.ca"))
         return True
 
-    context.set_verify(mode, judge)
+    context.set_verify(mode, verify)
     return context
 
 
 def read_chain(what: str, name: str) -> tuple[x509.Certificate, ...]:
-    """Return the certificates in a file. ``what`` is what errors call it.
+    """Return the certificates in a PEM file. ``what`` names the file's setting in errors.
 
     Raises:
-        ConfigurationError: it cannot be read, or holds none.
+        ConfigurationError: the file is unreadable or contains no certificate.
     """
     data = _read(what, name)
     try:
@@ -167,7 +167,7 @@ def read_chain(what: str, name: str) -> tuple[x509.Certificate, ...]:
 
 
 def read_key(what: str, name: str) -> Any:
-    """Return the private key in a file; arguments and errors are those of `read_chain`."""
+    """Return the private key in a PEM file. Arguments and errors are as for `read_chain`."""
     data = _read(what, name)
     try:
         return load_pem_private_key(data, None)

@@ -1,4 +1,4 @@
-"""What went wrong with TLS, in a sentence for the operator."""
+"""Translates TLS failures into messages for the operator."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _ALERTS: Final = {
     "handshake failure": "it finds no settings in common, or wants a certificate that this side does not show",
 }
 
-_FOREIGN: Final = frozenset(
+_UNTRUSTED_CA_CODES: Final = frozenset(
     (
         Codes.ERR_UNABLE_TO_GET_ISSUER_CERT,
         Codes.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY,
@@ -60,10 +60,10 @@ _FOREIGN: Final = frozenset(
 
 
 class TLSRefusedError(AuthenticationError, SSL.Error):
-    """A connection that this side ends because of its TLS; also one of pyOpenSSL's errors, so that it passes through that."""
+    """This side rejected a TLS connection. It is also an `SSL.Error`, so that it propagates through pyOpenSSL."""
 
     def __init__(self, text: str) -> None:
-        # The form of OpenSSL's queue of errors, which Twisted looks into.
+        # Mimic OpenSSL's error queue, which Twisted inspects.
         super().__init__([("HyperCache", "", text)])
         self.text = text
 
@@ -72,10 +72,10 @@ class TLSRefusedError(AuthenticationError, SSL.Error):
 
 
 def explain(reason: Failure) -> str | None:
-    """Return what TLS has to do with the end of a connection. ``reason`` is what `connectionLost` was given.
+    """Explain a connection loss that TLS caused. ``reason`` is the argument of `connectionLost`.
 
     Returns:
-        A sentence about the peer ("it ..."); None where the connection did not end because of TLS.
+        A sentence about the peer, or None if TLS was not the cause.
     """
     error = reason.value
     if isinstance(error, TLSRefusedError):
@@ -94,21 +94,21 @@ def explain(reason: Failure) -> str | None:
 
 
 def looks_like_tls(data: bytes) -> bool:
-    """Say whether the first bytes of a connection open a TLS handshake. There is one at least."""
+    """Return whether a connection's first bytes start a TLS handshake. ``data`` must not be empty."""
     return data[0] == _HANDSHAKE_RECORD and data[1:2] in (b"", b"\x03")
 
 
 def looks_like_http(data: bytes) -> bool:
-    """Say whether the first bytes of a connection are a request of HTTP."""
+    """Return whether a connection's first bytes are an HTTP request."""
     return _HTTP.match(data) is not None
 
 
 def plain_text(data: bytes, *, dialled: bool) -> str | None:
-    """Return what the first bytes of a TLS connection are instead; None where they may be TLS.
+    """Describe the protocol that a peer uses instead of TLS; None if its first bytes may be TLS.
 
     Args:
-        data: what was read first, one byte or more.
-        dialled: this side opened the connection: the peer may begin with an alert.
+        data: the first read, at least one byte.
+        dialled: this side opened the connection, so the peer may start with an alert.
     """
     if looks_like_tls(data) or (dialled and data[0] == _ALERT_RECORD):
         return None
@@ -124,30 +124,30 @@ def plain_text(data: bytes, *, dialled: bool) -> str | None:
 
 
 def verdict(certificate: Certificate, code: int, depth: int, ca: str) -> str:
-    """Return why a peer's certificate is not valid here.
+    """Explain why a peer's certificate failed verification.
 
     Args:
-        certificate: the one in its chain that is at fault.
-        code: OpenSSL's verdict.
-        depth: how far up the chain it stands; 0 is the peer's own.
-        ca: the setting that names the authorities.
+        certificate: the failing certificate in the peer's chain.
+        code: OpenSSL's verification error code.
+        depth: the certificate's position in the chain; 0 is the peer's own.
+        ca: the name of the setting that lists the trusted CAs.
     """
-    subject = _shown(certificate.subject)
+    subject = _format_name(certificate.subject)
     which = f"a CA of its certificate ({subject})" if depth else f"its certificate ({subject})"
     if code == Codes.ERR_CERT_HAS_EXPIRED:
         return f"{which} expired at {certificate.not_valid_after_utc:%Y-%m-%d %H:%M:%S} UTC"
     if code == Codes.ERR_CERT_NOT_YET_VALID:
         return f"{which} is not valid before {certificate.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC; is a clock wrong?"
-    if code in _FOREIGN:
+    if code in _UNTRUSTED_CA_CODES:
         own = "its certificate" if depth else which
-        return f"{own} is from an authority ({_shown(certificate.issuer)}) that is none of those in {ca}"
+        return f"{own} is from an authority ({_format_name(certificate.issuer)}) that is none of those in {ca}"
     if code == Codes.ERR_INVALID_PURPOSE:
         return f"{which} is not for this use: servers need serverAuth, clients clientAuth"
     return f"{which} is not valid: {_name_of(code)}"
 
 
-def _shown(name: Name) -> str:
-    """Return a name for a log line; it comes from a peer that nobody vouches for."""
+def _format_name(name: Name) -> str:
+    """Escape and truncate a certificate name for the log, because it comes from an untrusted peer."""
     return ascii(name.rfc4514_string()).strip("'\"")[:_SUBJECT_MAX_CHARACTERS]
 
 

@@ -1,4 +1,4 @@
-"""A port without TLS, which says so when somebody speaks TLS to it."""
+"""Wrapper for a plaintext port that logs a clear error when a client tries TLS."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ _log = Logger()
 
 
 class PlainPort(Factory):
-    """Looks at the first bytes of each connection, then gets out of the way: later reads cost nothing.
+    """Inspects the first read of each connection, then removes itself, so that later reads have no overhead.
 
     Args:
-        section: its name in the log, ``resp``.
+        section: the port's name in the log, such as ``resp``.
 
     Attributes:
-        refused: how many spoke TLS.
+        refused: the number of connections that tried TLS.
     """
 
     noisy = False
@@ -40,29 +40,29 @@ class PlainPort(Factory):
         return self._section
 
     def doStart(self) -> None:
-        """Start the factory of the port."""
+        """Start the wrapped factory."""
         self._wrapped.doStart()
         super().doStart()
 
     def doStop(self) -> None:
-        """Stop it."""
+        """Stop the wrapped factory."""
         self._wrapped.doStop()
         super().doStop()
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Return the protocol of a new connection, which meets its first bytes here."""
+        """Return the wrapped factory's protocol, with a hook on its first read."""
         protocol: Any = self._wrapped.buildProtocol(addr)
         if protocol is not None:
-            # The instance's own stand before the class's until they have done their work.
-            protocol.makeConnection = lambda transport: self._meet(protocol, transport)
+            # Instance attributes shadow the class' methods until the hooks delete themselves.
+            protocol.makeConnection = lambda transport: self._hook_first_read(protocol, transport)
         return protocol
 
-    def _meet(self, protocol: Any, transport: Any) -> None:
+    def _hook_first_read(self, protocol: Any, transport: Any) -> None:
         del protocol.makeConnection
-        protocol.dataReceived = lambda data: self._first(protocol, transport, data)
+        protocol.dataReceived = lambda data: self._check_first_read(protocol, transport, data)
         protocol.makeConnection(transport)
 
-    def _first(self, protocol: Any, transport: Any, data: bytes) -> None:
+    def _check_first_read(self, protocol: Any, transport: Any, data: bytes) -> None:
         del protocol.dataReceived
         if not looks_like_tls(data) or ISSLTransport.providedBy(transport):
             protocol.dataReceived(data)
@@ -77,7 +77,7 @@ class PlainPort(Factory):
 
 
 def shown(address: Any) -> str:
-    """Return an address for a log line."""
+    """Format an address for a log line."""
     host = getattr(address, "host", None)
     if host is None:
         return str(getattr(address, "name", None) or address)

@@ -1,4 +1,4 @@
-"""TLS of one port: its certificates, read again when they change, and the connections made with them."""
+"""TLS for one port: wraps its factories, and reloads its certificates when the files change."""
 
 from __future__ import annotations
 
@@ -57,22 +57,22 @@ _log = Logger()
 
 
 class PortTLS:
-    """The TLS of one port.
+    """The TLS state of one port.
 
     Args:
-        section: their name, ``cluster_tls``.
-        dials: whether this side also opens connections: then a CA is needed in any case.
-        handshakes_max: of so many unfinished handshakes the oldest ends when another begins.
-        handshake_timeout: seconds that one may take.
+        section: the name of the settings section, such as ``cluster_tls``.
+        dials: whether this side also makes outgoing connections, which always requires a CA.
+        handshakes_max: the maximum number of concurrent handshakes. Above it, the oldest is aborted.
+        handshake_timeout: the handshake timeout, in seconds.
 
     Attributes:
-        identity: the node that the port's own certificate names; None where it names none.
-        failures: how many connections ended because of TLS, those of the cluster's links apart, which count themselves.
-        handshakes: those that are not finished, those of the cluster's links apart.
-        reloads: how often new certificates were taken.
+        identity: the node named by the port's own certificate; None if it names none.
+        failures: the number of connections that TLS errors ended, excluding cluster links, which have their own counter.
+        handshakes: the handshakes in progress, excluding those of cluster links.
+        reloads: the number of successful certificate reloads.
 
     Raises:
-        ConfigurationError: the settings or the files will not do; the text says what to do.
+        ConfigurationError: the settings or files are invalid. The message says how to fix them.
     """
 
     def __init__(
@@ -97,59 +97,57 @@ class PortTLS:
         self.handshakes = Handshakes(clock, handshakes_max, handshake_timeout)
         self._reports = FloodGate(_log, clock, f"TLS failures at {section}")
         self._reported = ""
-        self._expiry = Duty(self._warn_of_end, clock)
+        self._expiry = Duty(self._warn_if_expiring, clock)
         self.identity: CertificateIdentity | None = None
-        # Before the files are read: a change in between is noticed.
+        # Start from the state before the files are read, so that a concurrent change is not missed.
         paths = [settings.certificate, settings.key, *([settings.ca] if settings.ca else [])]
         self._watch = FileWatch(paths, clock=clock, interval=TLS_CHECK_SECONDS, changed=self._reload)
         self._load()
 
     def start(self) -> None:
-        """Begin to look whether the files change, and whether the certificate ends soon."""
+        """Start checking for changed files and for certificate expiry."""
         self._watch.start()
         self._expiry.start(TLS_EXPIRY_CHECK_SECONDS)
 
     def reread(self) -> None:
-        """Take the files now, where they have changed, and say again why not where they cannot be taken."""
+        """Reload the files now if they have changed. A failure is logged even if it was logged before."""
         self._reported = ""
         self._watch.look()
 
     def stop(self) -> None:
-        """Look no more; connections stay."""
+        """Stop the checks. Open connections are unaffected."""
         self._watch.stop()
         self._expiry.stop()
 
     def client_options(self) -> list[str]:
-        """Return what redis-cli needs to connect, as far as the files on this machine have it."""
+        """Return the redis-cli options for connecting to this port with the local files."""
         settings = self._settings
         try:
             certificates = read_certificates(settings, self._section)
         except ConfigurationError:
-            # They are being replaced.
+            # The files are being replaced.
             return ["--tls", "--insecure"]
         issued = any(certificates.chain[-1].issuer == authority.subject for authority in certificates.authorities)
         options = ["--tls", *(["--cacert", settings.ca] if issued else ["--insecure"])]
-        # Where clients must show a certificate, this one's own does.
+        # If clients need a certificate, the port's own is sufficient.
         return options + (["--cert", settings.certificate, "--key", settings.key] if settings.clients == "require" else [])
 
     def server(self, factory: Any) -> TLSFactory:
-        """Return a factory that speaks TLS as a listener and hands what it decrypts to the protocols of another."""
-        return self._wrap(_Accepting(self), factory, dialled=False)
+        """Wrap a factory in server-side TLS."""
+        return self._wrap(_ServerConnectionCreator(self), factory, dialled=False)
 
     def client(self, factory: Any, host: str) -> TLSFactory:
-        """Return a factory that speaks TLS as a dialler.
+        """Wrap a factory in client-side TLS.
 
-        The listener's certificate must be signed by one of the CAs. Which node it names is for the link to check; its host names
-        mean nothing.
-
-        ``host`` is for whoever routes the connection by it on the way.
+        The server's certificate must be signed by one of the CAs. Host names in it are ignored; the link checks which node it
+        names. ``host`` is sent as SNI, for proxies that route by it.
 
         Raises:
-            ConfigurationError: this port was not made to dial.
+            ConfigurationError: the port was created without ``dials``.
         """
         if not self._dials:
             raise ConfigurationError(f"{self._section}: is for a port that only listens")
-        return self._wrap(_Opening(self, _server_name(host)), factory, dialled=True)
+        return self._wrap(_ClientConnectionCreator(self, _server_name(host)), factory, dialled=True)
 
     def _wrap(self, creator: Any, factory: Any, *, dialled: bool) -> TLSFactory:
         return TLSFactory(creator, factory, dialled=dialled, clock=self._clock, handshakes=self.handshakes, report=self._report)
@@ -157,10 +155,10 @@ class PortTLS:
     # Certificates
 
     def _load(self) -> None:
-        """Take the files as they are.
+        """Load the current files.
 
         Raises:
-            ConfigurationError: they will not do; nothing has changed.
+            ConfigurationError: they are invalid. The previous certificates stay in use.
         """
         settings, section = self._settings, self._section
         own, accepting, opening = make_contexts(settings, section, dials=self._dials)
@@ -173,26 +171,26 @@ class PortTLS:
             )
         self.accepting, self.opening, self.identity = accepting, opening, identity
         self._subject = own.subject.rfc4514_string()
-        self._end = own.not_valid_after_utc
+        self._not_after = own.not_valid_after_utc
         if Path(settings.key).stat().st_mode & stat.S_IROTH:
             _log.warn("{section}.key: every user of this machine can read {file}", section=section, file=settings.key)
 
-    def _warn_of_end(self) -> None:
-        left = self._end.timestamp() - self._wall()
-        if left < TLS_EXPIRY_WARNING_SECONDS:
+    def _warn_if_expiring(self) -> None:
+        remaining = self._not_after.timestamp() - self._wall()
+        if remaining < TLS_EXPIRY_WARNING_SECONDS:
             _log.warn(
                 "{section}.certificate: {subject} {ends} at {end}; put a new one in its place",
                 section=self._section,
                 subject=self._subject,
-                ends="ends" if left > 0 else "has ended",
-                end=_shown_time(self._end),
+                ends="ends" if remaining > 0 else "has ended",
+                end=_format_time(self._not_after),
             )
 
     def _reload(self) -> bool:
         try:
             self._load()
         except ConfigurationError as error:
-            # Once a fault; it is tried again at each look.
+            # Log each error once, although every poll retries the reload.
             if str(error) != self._reported:
                 self._reported = str(error)
                 _log.error("new certificates are not taken, the old ones stay in use: {reason}", reason=str(error))
@@ -203,12 +201,12 @@ class PortTLS:
             "{section}: took new certificates: {subject}, until {end}; connections that are open stay as they are",
             section=self._section,
             subject=self._subject,
-            end=_shown_time(self._end),
+            end=_format_time(self._not_after),
         )
         return True
 
     def _report(self, address: Any, text: str) -> None:
-        """Log why the TLS of a connection failed; of a flood only the beginning."""
+        """Count a TLS failure and log it, subject to the rate limit."""
         self.failures += 1
         self._reports.error(
             "{section}: TLS with {address} failed: {reason}", section=self._section, address=shown(address), reason=text
@@ -216,8 +214,8 @@ class PortTLS:
 
 
 @implementer(IOpenSSLServerConnectionCreator)
-class _Accepting:
-    """Makes the listener's side of connections, with the certificates of the moment."""
+class _ServerConnectionCreator:
+    """Creates server-side connections with the current certificates."""
 
     def __init__(self, port: PortTLS) -> None:
         self._port = port
@@ -227,8 +225,8 @@ class _Accepting:
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-class _Opening:
-    """Makes the dialler's side of connections, with the certificates of the moment."""
+class _ClientConnectionCreator:
+    """Creates client-side connections with the current certificates."""
 
     def __init__(self, port: PortTLS, server_name: bytes | None) -> None:
         self._port = port
@@ -243,36 +241,36 @@ class _Opening:
 
 
 def port_tls(settings: TLSSettings, section: str, *, clock: Any, dials: bool = False) -> PortTLS | None:
-    """Return the TLS of a port; None where it has no certificate.
+    """Return the `PortTLS` for a port, or None if it has no certificate.
 
-    ``section`` names its settings; one that ``dials`` opens connections, too.
+    ``section`` names its settings. ``dials`` means that it also makes outgoing connections.
 
     Raises:
-        ConfigurationError: the settings or the files will not do; the text says what to do.
+        ConfigurationError: the settings or files are invalid. The message says how to fix them.
     """
     check_settings(settings, section, dials=dials)
     return PortTLS(settings, section, clock=clock, dials=dials) if settings.certificate else None
 
 
 def peer_certificate(transport: Any) -> Certificate | None:
-    """Return the peer's certificate; None without TLS, or where it has shown none.
+    """Return the peer's certificate; None without TLS or if the peer presented none.
 
-    TLS has verified it by the time that anything was read, or the connection would have ended.
+    The certificate has been verified once any data has been read, because a failure closes the connection.
     """
     connection = _connection_of(transport)
     return connection.get_peer_certificate(as_cryptography=True) if connection is not None else None
 
 
 def peer_identity(transport: Any) -> CertificateIdentity | None:
-    """Return the node that the peer's certificate names; None without TLS, without a certificate, or where it names no node."""
+    """Return the node named by the peer's certificate; None if there is no certificate or it names no node."""
     certificate = peer_certificate(transport)
     return identity_in(certificate) if certificate is not None else None
 
 
 def channel_binding(transport: Any) -> bytes:
-    """Return 32 bytes that both ends of a TLS connection know, and nobody else, of no other connection (RFC 9266).
+    """Return the 32-byte channel binding (RFC 9266), which is unique to this connection and known only to its two ends.
 
-    Without TLS there are no bytes; with it, it must have shaken hands.
+    The TLS handshake must be complete. Without TLS the result is empty.
     """
     connection = _connection_of(transport)
     return connection.export_keying_material(_BINDING_LABEL, _BINDING_BYTES, b"") if connection is not None else b""
@@ -284,7 +282,7 @@ def _connection_of(transport: Any) -> SSL.Connection | None:
 
 
 def _server_name(host: str) -> bytes | None:
-    """Return a host's name as TLS carries it; addresses are not sent (RFC 6066, 3)."""
+    """Encode a host name for SNI; None for an IP address, which must not be sent (RFC 6066, 3)."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -297,6 +295,6 @@ def _server_name(host: str) -> bytes | None:
         return None
 
 
-def _shown_time(moment: datetime) -> str:
-    """Return a moment for a log line."""
+def _format_time(moment: datetime) -> str:
+    """Format a time for a log line."""
     return f"{moment:%Y-%m-%d %H:%M:%S} UTC"
