@@ -96,7 +96,7 @@ def test_a_script_that_never_ends_is_ended() -> None:
     assert finish(node, client)[0].startswith(b"-ERR Script killed by user with SCRIPT KILL... ")
     client.send(request("EVALSHA", endless, 0))
     assert node.server.scripting.stop()
-    assert b"this node stops" in finish(node, client)[0]
+    assert b"this node is stopping" in finish(node, client)[0]
     assert client.run("EVALSHA", load(client, "return 7"), 0) == integer(7)
     client.send(request("EVALSHA", writing, 0))
     assert other.run("SCRIPT", "KILL").startswith(b"-UNKILLABLE ")

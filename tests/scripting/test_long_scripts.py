@@ -161,7 +161,7 @@ def test_no_script_starts_at_the_end_of_a_stop() -> None:
     script = "return redis.call('incr', 'a')"
     assert client.run("EVAL", script, 0) == integer(1)
     node.server.scheduler.close()
-    assert client.run("EVAL", script, 0).startswith(b"-ERR this node stops")
+    assert client.run("EVAL", script, 0).startswith(b"-ERR this node is stopping")
     assert client.run("GET", "a") == bulk(b"1")
 
 
