@@ -1,4 +1,4 @@
-"""Under which stamps a peer has long values, as far as it was told: a change of one can travel as the commands that made it."""
+"""Tracks the stamp at which a peer holds each large value, so that a change can be sent as a delta (the commands)."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from hypercache.limits import ACKNOWLEDGED_KEY_MAX_BYTES, ACKNOWLEDGED_MAX_COUNT
 
 
 class AcknowledgedStamps:
-    """What one peer was told last of long values, bounded: a further one takes the place of the oldest.
+    """The stamps of the large values last sent to one peer. At the size limit a new entry replaces the oldest.
 
-    It may be wrong: the peer says so, and gets the whole.
+    An entry may be wrong. The peer then rejects the delta and gets the full value.
 
     Attributes:
-        held: (store, key) to the stamp that was sent last and that of the last whole value; mostly empty.
+        held: maps (store, key) to the last stamp sent and the stamp of the last full value. Usually empty.
     """
 
     __slots__ = ("held",)
@@ -20,27 +20,27 @@ class AcknowledgedStamps:
         self.held: dict[tuple[str, bytes], tuple[int, int]] = {}
 
     def of(self, store: str, key: bytes) -> int:
-        """Return the stamp under which the peer has a value; 0 where nobody knows."""
+        """Return the stamp at which the peer holds the value, or 0 if unknown."""
         found = self.held.get((store, key))
         return found[0] if found is not None else 0
 
     def told(self, store: str, key: bytes, stamp: int, *, whole: bool) -> None:
-        """Take note of what is sent."""
+        """Record that a delta or a full value was sent."""
         if len(key) > ACKNOWLEDGED_KEY_MAX_BYTES:
             return
         held = self.held
-        before = held.pop((store, key), None)
-        if before is None and not whole:
+        previous = held.pop((store, key), None)
+        if previous is None and not whole:
             return
         if len(held) >= ACKNOWLEDGED_MAX_COUNT:
             del held[next(iter(held))]
-        held[store, key] = stamp, stamp if whole or before is None else before[1]
+        held[store, key] = stamp, stamp if whole or previous is None else previous[1]
 
     def forget(self, store: str, key: bytes) -> None:
-        """Take note that the peer may have anything, or nothing."""
+        """Mark the peer's state of the key as unknown."""
         self.held.pop((store, key), None)
 
     def is_mended(self, store: str, key: bytes, stamp: int) -> bool:
-        """Say whether the peer was sent the whole value since the change under that stamp, which it did not take."""
+        """Return True if the peer was sent the full value since the change at ``stamp``, which it rejected."""
         found = self.held.get((store, key))
         return found is not None and found[1] >= stamp

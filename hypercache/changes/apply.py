@@ -1,4 +1,4 @@
-"""Puts a received change into a store (wire-protocol.md, section 1; consistency.md, rules 7 to 9)."""
+"""Applies replicated changes to the local stores (wire-protocol.md, section 1; consistency.md, rules 7 to 9)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _NS_PER_MS: Final = 1_000_000
 _DEFAULT_STORE: Final = "default"
-# Plain ints: comparing with a member of an IntEnum is a look-up more, for each message.
+# Plain ints: comparing with an IntEnum member would cost an extra lookup per message.
 _SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
@@ -34,14 +34,14 @@ _RECORDS: Final = int(Operation.RECORDS)
 DONE: Final = ReplicateResponse(Status.SUCCESS, 0)
 RETRY_LATER: Final = ReplicateResponse(Status.RETRY_LATER, 0)
 FULL: Final = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
-"""There is no room: who is the primary evicts (consistency.md, rule 10)."""
+"""Out of memory: the primary has to evict (consistency.md, rule 10)."""
 REFUSED: Final = ReplicateResponse(Status.ERROR, ErrorCode.MALFORMED_MESSAGE & 0xFF)
 NOT_A_MEMBER: Final = ReplicateResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED)
 NO_STORE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_LARGE)
 
 
 class TargetStore(VersionedStore, Protocol):
-    """What applying needs of a store; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that `Applier` uses."""
 
     maxmemory: int
     floor: int
@@ -49,35 +49,35 @@ class TargetStore(VersionedStore, Protocol):
     dirty: dict[bytes, int] | None
 
     def put(self, key: bytes, value: bytes, deadline: int = 0) -> None:
-        """Set a record under a new stamp of this node."""
+        """Set a record with a new local stamp."""
         ...
 
     def delete(self, key: bytes) -> bool:
-        """Delete a key under a new stamp of this node."""
+        """Delete a key with a new local stamp."""
         ...
 
     def set_deadline(self, key: bytes, deadline: int) -> bool:
-        """Change a deadline under a new stamp of this node."""
+        """Change a deadline with a new local stamp."""
         ...
 
     def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int, *, relay: bool = False) -> bool:
-        """Take a record unless what is held is as late."""
+        """Apply a record if it is newer than the local state."""
         ...
 
     def apply_delete(self, key: bytes, stamp: int, *, relay: bool = False, evicted: bool = False) -> bool:
-        """Take a deletion unless what is held is as late."""
+        """Apply a deletion if it is newer than the local state."""
         ...
 
     def apply_commands(self, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay) -> bool | None:
-        """Take the commands that changed a long value; None where the record that they follow is not held."""
+        """Apply a delta to a large value. Returns None if the base record is missing."""
         ...
 
     def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int, *, relay: bool = False) -> bool | None:
-        """Take a change of deadline; None where the record that it follows is not held."""
+        """Apply a deadline change. Returns None if the base record is missing."""
         ...
 
     def apply_flush(self, stamp: int) -> None:
-        """Drop everything at or under a stamp."""
+        """Drop all records at or below a stamp."""
         ...
 
     def record(self, key: bytes) -> RecordLike | None:
@@ -85,27 +85,27 @@ class TargetStore(VersionedStore, Protocol):
         ...
 
     def tombstone(self, key: bytes) -> int:
-        """Return the stamp under which a key was deleted, 0 where it was not."""
+        """Return the stamp of the key's deletion, or 0."""
         ...
 
     def next_stamp(self) -> int:
-        """Return a new stamp of this node."""
+        """Return a new local stamp."""
         ...
 
 
 class TargetKeyspace(Protocol):
-    """What applying needs of the stores; `hypercache.store.Keyspace` is the one."""
+    """The part of `hypercache.store.Keyspace` that `Applier` uses."""
 
     now_ms: int
     maxmemory: int
 
     @property
     def aside(self) -> Mapping[str, Any]:
-        """The stores, by name, of which it is not known yet whether they are those that other nodes have."""
+        """Stores loaded from disk, by name, that are not yet known to be the cluster's stores of that name."""
         ...
 
     def advance(self, now_ms: int) -> None:
-        """Set the time."""
+        """Set the current time."""
         ...
 
     def by_name(self, name: str, *, create: bool = False) -> TargetStore | None:
@@ -113,15 +113,15 @@ class TargetKeyspace(Protocol):
         ...
 
     def make_room(self, store: Any) -> bool:
-        """Evict until the bounds of memory hold."""
+        """Evict until memory use is within the limits."""
         ...
 
     def has_room_for_copy(self, store: Any) -> bool:
-        """Make room for what another node is the primary of; False where that node is to evict."""
+        """Free memory for a replica record. Returns False if its primary has to evict instead."""
         ...
 
     def has_much_room(self, store: Any, size: int) -> bool:
-        """Say whether copies of so many bytes have room, without a look at each."""
+        """Return True if ``size`` bytes of replica records fit without a memory check per record."""
         ...
 
 
@@ -129,14 +129,13 @@ class Applier:
     """Applies received changes to the stores of this node.
 
     Args:
-        skew_max_ms: a stamp further ahead than this is put off, in milliseconds.
+        skew_max_ms: a stamp further than this in the future is answered with RETRY_LATER.
 
     Attributes:
-        keyspace: as given.
-        replay: runs commands on a copy of a value, ``replay(key, value, commands)``, and returns what they make of it, or None
-            where they cannot run here; None where nobody can: then values come whole.
-        skewed: stamps that were too far ahead.
-        refuses_quorum: whether stores of level quorum take nothing from here: their primaries write by messages that name the view.
+        replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
+            unset, peers must send full values.
+        skewed: number of stamps that were too far in the future.
+        refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
 
     def __init__(self, keyspace: TargetKeyspace, skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)) -> None:
@@ -147,19 +146,16 @@ class Applier:
         self.refuses_quorum = False
 
     def apply(self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool) -> ReplicateResponse:
-        """Apply one change.
+        """Apply one change and return the response.
 
         Args:
             message: the change.
-            extension: what came with it; None from a base peer.
+            extension: the frame's extension; None from a base peer.
             now_ms: Unix milliseconds.
-            member: whether the sender is a member, and so tells the other members itself.
-
-        Returns:
-            The answer.
+            member: whether the sender is a cluster member. A member replicates to the other members itself.
         """
         if message.operation == _RECORDS:
-            return self._apply_run(message, now_ms) if member else RETRY_LATER
+            return self._apply_batch(message, now_ms) if member else RETRY_LATER
         keyspace = self.keyspace
         if keyspace.aside and member and message.store in keyspace.aside:
             return RETRY_LATER
@@ -170,14 +166,14 @@ class Applier:
             return NO_STORE
         if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
-        bounded = keyspace.maxmemory or store.maxmemory
-        if bounded and message.operation in SETS and not (keyspace.has_room_for_copy if member else keyspace.make_room)(store):
+        limited = keyspace.maxmemory or store.maxmemory
+        if limited and message.operation in SETS and not (keyspace.has_room_for_copy if member else keyspace.make_room)(store):
             return FULL
         if extension is not None and extension.stamp:
             return self._apply_stamped(store, message, extension, now_ms, member=member)
         if member and store.arbiter is None:
             return self._apply_of_base_member(store, message, now_ms)
-        # What enters the cluster here is a write of this node; it is stamped here and goes to all members.
+        # The change enters the cluster here, so it is a local write: it gets a local stamp and is sent to all members.
         operation = message.operation
         ttl = message.ttl
         if operation == _SET:
@@ -190,8 +186,8 @@ class Applier:
             return REFUSED
         return DONE
 
-    def _apply_run(self, message: ReplicateData, now_ms: int) -> ReplicateResponse:
-        """Apply what one message tells of several keys."""
+    def _apply_batch(self, message: ReplicateData, now_ms: int) -> ReplicateResponse:
+        """Apply a message that carries a batch of records."""
         found = self.open_run(message.store, len(message.value), now_ms)
         if isinstance(found, ReplicateResponse):
             return found
@@ -207,28 +203,26 @@ class Applier:
     def open_run(
         self, name: str, size: int, now_ms: int
     ) -> tuple[TargetStore, int, Callable[[Any], bool] | None] | ReplicateResponse:
-        """Return the store that records are for, and on what terms it takes them (`changes.record_batches.take_records`).
-
-        ``size`` is how long what tells of them is, in bytes.
+        """Prepare to apply a batch of ``size`` encoded bytes (see `changes.record_batches.take_records`).
 
         Returns:
-            The store, the latest stamp, and what says whether there is room; or the answer where it takes none.
+            The store, the latest acceptable stamp time, and a per-record memory check; or the response that refuses the batch.
         """
         store = self._open(name, now_ms)
         if isinstance(store, ReplicateResponse):
             return store
         keyspace = self.keyspace
-        # A record takes less memory than twice what tells of it.
+        # A record needs less memory than twice its encoded size.
         has_room = None if keyspace.has_much_room(store, 2 * size) else keyspace.has_room_for_copy
         return store, now_ms + self._skew_max_ms, has_room
 
     def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
-        """Return a store that takes any number of writes without a look at its memory; None where it does not."""
+        """Return the store if it accepts writes and has no memory limit to check, otherwise None."""
         store = self._open(name, now_ms)
         return None if isinstance(store, ReplicateResponse) or self.keyspace.maxmemory or store.maxmemory else store
 
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
-        """Return the store that takes records by the hundred; the answer where it does not."""
+        """Return the target store for a batch of records, or the response that refuses the batch."""
         keyspace = self.keyspace
         if name in keyspace.aside:
             return RETRY_LATER
@@ -239,42 +233,39 @@ class Applier:
             return NO_STORE
         if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
-        # Where there is an arbiter the sender has yet to hear how the store is defined.
+        # Stores with a conflict resolver take no batches. The sender has not received the store's definition yet.
         return store if store.arbiter is None else RETRY_LATER
 
     def apply_records(self, message: SlotRecords, now_ms: int, first: int = 0) -> ReplicateResponse:
-        """Take records and deletions that a member saw this node lack.
+        """Apply a member's batch of records and deletions, and return the response.
 
         Args:
-            message: what they are. Where one is refused, so are those behind it; those before it stay.
+            message: the batch. Processing stops at the first refused record; earlier records stay applied.
             now_ms: Unix milliseconds.
-            first: how many of them were taken already.
-
-        Returns:
-            The answer.
+            first: number of leading records that were already applied.
         """
         store = self._open(message.store, now_ms)
         if isinstance(store, ReplicateResponse):
             return store
         keyspace = self.keyspace
-        bounded = bool(keyspace.maxmemory or store.maxmemory)
+        limited = bool(keyspace.maxmemory or store.maxmemory)
         for record in message.records[first:]:
             stamp, value = stamp_in(record), value_in(record)
             if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
                 self.skewed += 1
                 return RETRY_LATER
             if value is None:
-                taken = store.apply_delete(record.key, stamp, evicted=record.kind == EVICTED)
-            elif bounded and not keyspace.has_room_for_copy(store):
+                applied = store.apply_delete(record.key, stamp, evicted=record.kind == EVICTED)
+            elif limited and not keyspace.has_room_for_copy(store):
                 return FULL
             else:
-                taken = store.apply_put(record.key, value, record.deadline, stamp)
-            if taken and store.dirty:
-                _tell_whole(store, record.key)
+                applied = store.apply_put(record.key, value, record.deadline, stamp)
+            if applied and store.dirty:
+                _require_full_record(store, record.key)
         return DONE
 
     def _apply_of_base_member(self, store: TargetStore, message: ReplicateData, now_ms: int) -> ReplicateResponse:
-        """Apply what a member without stamps sent: it is stamped here, and the member tells the others itself."""
+        """Apply an unstamped change from a member. It gets a local stamp, but is not relayed: the member sends it to all."""
         operation = message.operation
         key = message.key
         deadline = now_ms + -(-message.ttl // _NS_PER_MS) if message.ttl else 0
@@ -287,7 +278,7 @@ class Applier:
             return DONE
         else:
             return REFUSED
-        _tell_whole(store, key)
+        _require_full_record(store, key)
         return DONE
 
     def _apply_stamped(
@@ -299,18 +290,18 @@ class Applier:
             return RETRY_LATER
         operation = message.operation
         key = message.key
-        # The time to live counts from the stamp and is never computed anew (rule 9).
+        # The TTL counts from the stamp and is never recomputed (rule 9).
         deadline = deadline_of(message.ttl, stamp)
         if operation != _APPLY and (store.arbiter is not None or _has_vector(extension)):
             return _apply_versioned(store, message, extension, deadline, relay=not member)
         if operation in SETS:
             if store.apply_put(key, value_set(message), deadline, stamp, relay=not member):
-                _tell_whole(store, key)
+                _require_full_record(store, key)
         elif operation == _DELETE:
-            # One that names what it follows is an eviction.
+            # A deletion with `follows` set is an eviction.
             evicted = extension.more is not None and extension.more.follows > 0
             if store.apply_delete(key, stamp, relay=not member, evicted=evicted):
-                _tell_whole(store, key)
+                _require_full_record(store, key)
         elif operation == _EXPIRE:
             follows = extension.more.follows if extension.more is not None else 0
             if store.apply_deadline(key, deadline, stamp, follows, relay=not member) is None:
@@ -318,29 +309,31 @@ class Applier:
         elif operation == _APPLY and not member:
             return NOT_A_MEMBER
         elif operation == _APPLY and extension.more is not None and extension.more.follows:
-            return self._amend(store, message, deadline, stamp, extension.more.follows)
+            return self._apply_delta(store, message, deadline, stamp, extension.more.follows)
         elif operation == _APPLY and message.value == FLUSH_COMMAND:
             self._apply_flush(store, stamp)
         else:
             return REFUSED
         return DONE
 
-    def _amend(self, store: TargetStore, message: ReplicateData, deadline: int, stamp: int, follows: int) -> ReplicateResponse:
-        """Run the commands that changed a value, where what is held is what they changed; else the whole must come."""
+    def _apply_delta(
+        self, store: TargetStore, message: ReplicateData, deadline: int, stamp: int, follows: int
+    ) -> ReplicateResponse:
+        """Apply a delta if the local record is its base. Otherwise RETRY_LATER makes the sender send the full value."""
         if self.replay is None or store.arbiter is not None:
             return RETRY_LATER
         if (self.keyspace.maxmemory or store.maxmemory) and not self.keyspace.has_room_for_copy(store):
             return FULL
-        taken = store.apply_commands(message.key, message.value, deadline, stamp, follows, self.replay)
-        if taken:
-            _tell_whole(store, message.key)
-        return RETRY_LATER if taken is None else DONE
+        applied = store.apply_commands(message.key, message.value, deadline, stamp, follows, self.replay)
+        if applied:
+            _require_full_record(store, message.key)
+        return RETRY_LATER if applied is None else DONE
 
     def _apply_flush(self, store: TargetStore, stamp: int) -> None:
         store.apply_flush(stamp)
         dirty = store.dirty
         if dirty:
-            # What the flush has taken is not to be told as a deletion of its own, which would be later than the flush.
+            # Unjournal the flushed keys. They would be replicated as deletions with stamps later than the flush.
             for key in [key for key in dirty if store.record(key) is None and not store.tombstone(key)]:
                 del dirty[key]
 
@@ -352,10 +345,10 @@ def _has_vector(extension: Extension) -> bool:
 def _apply_versioned(
     store: TargetStore, message: ReplicateData, extension: Extension, deadline: int, *, relay: bool
 ) -> ReplicateResponse:
-    """Apply a change of a store that keeps version vectors."""
+    """Apply a change to a store that keeps version vectors."""
     operation, more = message.operation, extension.more
     if store.arbiter is None or operation == _EXPIRE:
-        # This node has yet to hear how the store is defined; or it needs the whole, which is sent where this is put off.
+        # Either this node lacks the store's definition so far, or it needs the full record, which the retry carries.
         return RETRY_LATER
     vector = vector_told(extension.stamp, more.version_vector if more is not None else None)
     if vector is None or (operation != _DELETE and operation not in SETS):
@@ -365,8 +358,8 @@ def _apply_versioned(
     return DONE
 
 
-def _tell_whole(store: TargetStore, key: bytes) -> None:
-    """Have peers told the whole of a record, where they were to hear of a change of its deadline that was made before it came."""
+def _require_full_record(store: TargetStore, key: bytes) -> None:
+    """Turn a journaled deadline change into a full-record change, because a received record has replaced its base."""
     dirty = store.dirty
     if dirty and dirty.get(key):
         dirty[key] = 0

@@ -1,8 +1,8 @@
-"""What has changed in the stores, told at the end of each turn of the reactor to whoever must act on it.
+"""Dispatches the stores' changes to sinks at the end of each reactor iteration.
 
-A store notes which keys change (`Store.dirty` for changes made here, `Store.received` for those that came from other nodes,
-`Store.lapsed` for what no node tells another). It names keys, not values: a sink looks a record up when it acts, so a key that
-changes often costs little.
+A store journals the keys that change: `Store.dirty` for local changes, `Store.received` for changes from other nodes, and
+`Store.lapsed` for changes that are not replicated. The journals hold only keys. A sink looks up the record when it needs it, so
+frequent writes to one key are cheap.
 """
 
 from __future__ import annotations
@@ -19,99 +19,99 @@ if TYPE_CHECKING:
 
 
 class Sink:
-    """Hears of changes; each method does nothing unless a class says otherwise.
+    """Consumer of changes. All methods default to no-ops.
 
-    Within one telling the order is: `flushed`, `changed`, `received`, `lapsed`. A store of a log (level `raft`) tells
-    `lapsed` and `flushed` alone.
+    Within one dispatch the order is `flushed`, `changed`, `received`, `lapsed`. A store of level `raft` reports only `lapsed` and
+    `flushed`.
     """
 
     def minds(self, store: Store) -> bool:
-        """Say whether it is to hear of a store's changed keys."""
+        """Return True if this sink needs the store's changed keys."""
         return True
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Keys of a store were changed here.
+        """Handle local changes.
 
         Args:
             store: the store.
-            whole: keys that were set or deleted. Whether one is there now, a look-up says (`Store.record`, `Store.tombstone`).
-            deadlines: keys of which the deadline alone has changed.
+            whole: keys that were set or deleted. `Store.record` and `Store.tombstone` return their current state.
+            deadlines: keys of which only the deadline changed.
         """
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Keys of a store were changed by what other nodes sent."""
+        """Handle keys changed by replication from other nodes."""
 
     def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
-        """Keys of a store have expired, or entries of the log have changed them."""
+        """Handle keys that expired or were changed by Raft log entries."""
 
     def flushing(self, store: Store) -> None:
-        """A store is about to be emptied by a command given here; its keys are still there."""
+        """Called before a local command flushes the store, while its keys still exist."""
 
     def flushed(self, store: Store, floor: int) -> None:
-        """A store was emptied, here or elsewhere: what is at or under the stamp ``floor`` does not exist any more."""
+        """Handle a local or remote flush: records at or below the stamp ``floor`` no longer exist."""
 
     def correcting(self, store: Store, limit: int) -> None:
-        """Stamps of a store above this one are about to go, for the clock was ahead; what is written anew is told as `changed`."""
+        """Called before a clock correction removes the stamps above ``limit``. Rewritten keys are reported by `changed`."""
 
     def turned(self) -> None:
-        """The turn of the reactor is over, and all changes of it were told: act on them at once."""
+        """Called at the end of the reactor iteration, after all of its changes were reported."""
 
 
 class Changes:
-    """Reads the journals of the stores, once a turn of the reactor.
+    """Reads the stores' journals once per reactor iteration and passes the changes to the sinks.
 
-    While there is no sink nothing is noted at all.
+    Journaling is off while there is no sink.
 
     Attributes:
-        active: whether changes are noted.
-        awaited: returns whether a sink is to have its turn though nothing may have changed; `poke` gives it one in any case.
-        halfway: returns whether something is in the midst of what it changes here: of that all is told or nothing, where that can
-            wait. Whoever sets it pokes when that has ended.
-        plans: what a sink that reads journals by itself has found to hold; it is emptied by `poke` and `drain`.
+        active: whether journaling is on.
+        awaited: returns True if a sink needs its `Sink.turned` call even without changes. `poke` always causes one.
+        halfway: returns True while a script is paused mid-run. Its writes are held back if possible, so that sinks get all of them
+            or none. The owner of this callback calls `poke` when the script ends.
+        plans: cache for sinks that read journals directly. `poke` and `drain` clear it.
     """
 
     def __init__(self, keyspace: Keyspace, clock: Any) -> None:
         self._keyspace = keyspace
         self._clock = clock
         self._sinks: list[Sink] = []
-        self._received_by: list[Sink] = []
-        self._lapsed_by: list[Sink] = []
+        self._received_sinks: list[Sink] = []
+        self._invalidation_sinks: list[Sink] = []
         self._floors: dict[str, int] = {}
         self._scheduled = False
         self._closed = False
-        # Whether sinks were told of something since their last turn.
-        self._told = False
+        # True if the sinks received changes since their last `Sink.turned` call.
+        self._reported = False
         self.active = False
-        # While what a command has changed is told: the link of the node that tells its clients of these keys itself.
+        # Set while a command's changes are dispatched: the link to the node that invalidates these keys for its own clients.
         self.told_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self.awaited: Callable[[], object] = _never
         self.halfway: Callable[[], bool] = _never
         self.plans: dict[Any, Any] = {}
 
     def add(self, sink: Sink, *, received: bool = True, lapsed: bool = False) -> None:
-        """Have a sink told of every change from now on.
+        """Report all future changes to a sink.
 
         Args:
-            sink: the sink; one that is told already hears of more, where it asks for that.
-            received: whether it wants to hear of what came from other nodes, too; noting that costs a little for each record.
-            lapsed: whether it wants to hear of what expires, and of what entries of the log change, too; likewise.
+            sink: the sink. Adding it again can only extend its subscriptions.
+            received: also report changes from other nodes. Journaling them has a small cost per record.
+            lapsed: also report expired keys and changes by Raft log entries, at a similar cost.
         """
-        # What was changed before is not for this sink.
+        # Earlier changes must not reach the new sink.
         self.drain()
-        for told, wanted in ((self._sinks, True), (self._received_by, received), (self._lapsed_by, lapsed)):
-            if wanted and sink not in told:
-                told.append(sink)
+        for sinks, wanted in ((self._sinks, True), (self._received_sinks, received), (self._invalidation_sinks, lapsed)):
+            if wanted and sink not in sinks:
+                sinks.append(sink)
         self._start_journals()
         if not self.active:
             self.active = True
             self._floors = {store.name: store.floor for store in self._keyspace.kept()}
 
     def remove(self, sink: Sink) -> None:
-        """Tell a sink nothing more; where it was the last, nothing is noted any more."""
+        """Remove a sink. Removing the last one turns journaling off."""
         self.drain()
-        for told in (self._sinks, self._received_by, self._lapsed_by):
-            if sink in told:
-                told.remove(sink)
+        for sinks in (self._sinks, self._received_sinks, self._invalidation_sinks):
+            if sink in sinks:
+                sinks.remove(sink)
         if self._sinks:
             self._start_journals()
         else:
@@ -119,26 +119,32 @@ class Changes:
             self._keyspace.stop_journals()
 
     def close(self) -> None:
-        """Report no more changes to any sink, not even those that are noted already."""
+        """Stop reporting changes, including those already journaled."""
         self._closed = True
 
     def _start_journals(self) -> None:
-        self._keyspace.start_journals(self._before_flush, received=bool(self._received_by), lapsed=bool(self._lapsed_by))
+        self._keyspace.start_journals(
+            self._before_flush, received=bool(self._received_sinks), lapsed=bool(self._invalidation_sinks)
+        )
 
     def is_left_to(self, sink: Sink, store: Store) -> bool:
-        """Say whether a sink may read a store's journal by itself: no other minds it, and all have had their turn."""
-        if self._scheduled or self._told or self._lapsed_by:
+        """Return True if ``sink`` may read the store's journal directly: no other sink needs it and no dispatch is pending."""
+        if self._scheduled or self._reported or self._invalidation_sinks:
             return False
         return not any(each is not sink and each.minds(store) for each in self._sinks)
 
     def look(self) -> None:
-        """Something may have changed: if so, tell it at the end of this turn of the reactor."""
-        if self.active and not self._scheduled and (self._told or self._lapsed_by or self.awaited() or self._has_changed()):
+        """Schedule a dispatch for the end of this reactor iteration if anything changed."""
+        if (
+            self.active
+            and not self._scheduled
+            and (self._reported or self._invalidation_sinks or self.awaited() or self._has_changed())
+        ):
             self.poke()
 
     def look_at_logged(self) -> None:
-        """Entries of the log may have changed keys: tell that at the end of this turn of the reactor, if a sink wants to hear."""
-        if self._lapsed_by:
+        """Schedule a dispatch after Raft entries were applied, if a sink subscribes to such changes."""
+        if self._invalidation_sinks:
             self.poke()
 
     def _has_changed(self) -> bool:
@@ -148,56 +154,56 @@ class Changes:
         return False
 
     def poke(self) -> None:
-        """Tell what has changed at the end of this turn of the reactor, and give each sink its turn."""
+        """Schedule a dispatch, including `Sink.turned`, for the end of this reactor iteration."""
         if self.active and not self._scheduled:
             self._scheduled = True
             self.plans.clear()
             self._clock.callLater(0, self._turn)
 
     def drain(self, *, halves: bool = True) -> None:
-        """Tell the sinks now what has changed: for who cannot wait for the end of the turn.
+        """Report the changes to the sinks now, without waiting for the end of the iteration.
 
         Args:
-            halves: whether that includes what something is in the midst of.
+            halves: include local changes even if a script is paused mid-run.
         """
         if not self.active or self._closed:
             return
         self.plans.clear()
-        own = halves or not self.halfway()
+        include_local = halves or not self.halfway()
         for store in list(self._keyspace.stores.values()):
             if store.floor != self._floors.get(store.name, 0):
                 self._floors[store.name] = store.floor
-                self._told = True
+                self._reported = True
                 for sink in self._sinks:
                     sink.flushed(store, store.floor)
-            if store.dirty and own:
-                self._told = True
+            if store.dirty and include_local:
+                self._reported = True
                 whole, deadlines = take_changes(store)
                 for sink in self._sinks:
                     sink.changed(store, whole, deadlines)
             if store.received:
-                self._told = True
+                self._reported = True
                 keys, store.received = store.received, {}
-                for sink in self._received_by:
+                for sink in self._received_sinks:
                     sink.received(store, keys)
-        if self._lapsed_by:
+        if self._invalidation_sinks:
             for store in self._keyspace.all_stores():
-                self._tell_lapsed(store)
+                self._report_invalidated(store)
 
-    def _tell_lapsed(self, store: Store) -> None:
+    def _report_invalidated(self, store: Store) -> None:
         keys = store.lapsed
         if keys is None:
-            # It is new, or has become another one.
+            # The store is new, or its content was replaced.
             store.lapsed = {}
-            for sink in self._lapsed_by:
+            for sink in self._invalidation_sinks:
                 sink.flushed(store, store.floor)
         elif keys:
             store.lapsed = {}
-            for sink in self._lapsed_by:
+            for sink in self._invalidation_sinks:
                 sink.lapsed(store, keys)
 
     def correct(self, store: Store, limit: int, *, anew: bool) -> int:
-        """Have a store give up its stamps above a limit, and tell of that; as `Store.correct`."""
+        """Run `Store.correct` and notify the sinks."""
         self.drain()
         for sink in self._sinks:
             sink.correcting(store, limit)
@@ -208,12 +214,12 @@ class Changes:
     def _turn(self) -> None:
         self._scheduled = False
         self.drain(halves=False)
-        self._told = False
+        self._reported = False
         for sink in self._sinks:
             sink.turned()
 
     def _before_flush(self, store: Store) -> None:
-        # What was changed before the flush is told before it.
+        # Report earlier changes before the flush.
         self.drain()
         for sink in self._sinks:
             sink.flushing(store)

@@ -1,4 +1,4 @@
-"""What a store's journal says has changed."""
+"""Reads a store's journal of changed keys."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class JournalingStore(Protocol):
-    """What is needed of a store to read its journal; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that is needed to read its journal."""
 
     dirty: dict[bytes, int] | None
     floor: int
@@ -21,25 +21,26 @@ class JournalingStore(Protocol):
         ...
 
     def next_stamp(self) -> int:
-        """Return a new stamp of this node."""
+        """Return a new local stamp."""
         ...
 
 
 def take_changes(store: JournalingStore) -> tuple[dict[bytes, Change], dict[bytes, Change]]:
-    """Empty a store's journal; return the keys of which the whole must be told, and those of which the deadline alone changed."""
+    """Empty the journal. Returns the keys that need a full record, and the keys of which only the deadline changed."""
     dirty = store.dirty or {}
     floor = store.floor
-    # One for all: a key that is gone by the time it is sent is deleted at the peer under a stamp that is not before the change.
-    whole = Change(0, store.next_stamp(), floor)
+    # Shared by all keys. A key that is gone when it is sent is deleted at the peer with this stamp, which is not older than the
+    # change.
+    full = Change(0, store.next_stamp(), floor)
     deadlines: dict[bytes, Change] = {}
     if not any(dirty.values()):
-        changed = dict.fromkeys(dirty, whole)
+        changed = dict.fromkeys(dirty, full)
     else:
         changed = {}
         for key, follows in dirty.items():
             record = store.record(key) if follows else None
             if record is None:
-                changed[key] = whole
+                changed[key] = full
             else:
                 deadlines[key] = Change(follows, record.stamp, floor)
     dirty.clear()

@@ -1,4 +1,4 @@
-"""Puts a change from another node into a store that keeps version vectors (consistency.md, rule 7)."""
+"""Merges a remote change into a store that keeps version vectors (consistency.md, rule 7)."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 
 class HeldVersion(Protocol):
-    """What a store knows of a key; `hypercache.store.versioned.Version`."""
+    """A key's local version; see `hypercache.store.versioned.Version`."""
 
     @property
     def value(self) -> bytes | None:
-        """The value; None where the key was deleted."""
+        """The value, or None if the key was deleted."""
         ...
 
     @property
@@ -36,12 +36,12 @@ class HeldVersion(Protocol):
 
     @property
     def vector(self) -> Mapping[int, int]:
-        """What it has seen."""
+        """The version vector."""
         ...
 
 
 class VersionedStore(Protocol):
-    """What merging needs of a store; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that merging uses."""
 
     name: str
     floor: int
@@ -49,35 +49,34 @@ class VersionedStore(Protocol):
     arbiter: Any
 
     def version(self, key: bytes) -> HeldVersion | None:
-        """Return what is known of a key."""
+        """Return the local version of a key."""
         ...
 
     def apply_version(
         self, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
     ) -> None:
-        """Take a version in the place of what is held."""
+        """Replace the local version."""
         ...
 
     def slot_floor(self, slot: int) -> int:
-        """Return the stamp at or under which a key that is not held was deleted."""
+        """Return the stamp at or below which a missing key counts as deleted."""
         ...
 
 
 class Arbiter:
-    """Decides for one store between writes that knew nothing of each other; it never raises.
+    """Resolves concurrent writes in one store by calling a resolver plug-in. Never raises.
 
     Args:
         name: the resolver's name.
-        resolver: the resolver; None where this node has none of that name. Then the later stamp wins here, until a node that has it
-            tells what it made of both.
-        report: told what is wrong with the resolver, each time.
-        count: told how many conflicts there were by now, at each.
+        resolver: the plug-in, or None if it is not installed here. The later stamp then wins until a node that has the plug-in
+            replicates the merged version.
+        report: called with a description of each resolver failure.
+        count: called on each conflict with the total so far.
 
     Attributes:
-        name: as given.
-        lacks_resolver: whether this node has none of that name.
-        conflicts: how many there were.
-        failures: how often the resolver raised, or returned what is no version.
+        lacks_resolver: True if the plug-in is not installed on this node.
+        conflicts: number of conflicts.
+        failures: number of times the resolver raised or returned an invalid version.
     """
 
     def __init__(
@@ -92,32 +91,32 @@ class Arbiter:
         self._count = count
 
     def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version | None:
-        """Return what is kept of two versions; None where the resolver does not say. It is asked about strings alone."""
+        """Return the merged version, or None if the resolver gives none. Only string values are passed to the resolver."""
         self.conflicts += 1
         if self._count is not None:
             self._count(self.conflicts)
         if self._resolver is None or Encoded in (type(earlier.value), type(later.value)):
             return None
         try:
-            made = self._resolver.resolve(store, key, earlier, later)
-            fault = _fault(made)
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever a plug-in does, the node and the data stay
-            fault = f"{type(error).__name__}: {error}"
-        if fault:
+            merged = self._resolver.resolve(store, key, earlier, later)
+            problem = _validate(merged)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - a faulty plug-in must not harm the node or its data
+            problem = f"{type(error).__name__}: {error}"
+        if problem:
             self.failures += 1
-            self._report(fault)
+            self._report(problem)
             return None
-        return made
+        return merged
 
 
 def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) -> None:
-    """Take what another node has told of a key: where neither side has seen the other, the store's arbiter decides.
+    """Merge a remote version of a key. The store's conflict resolver decides between concurrent versions.
 
     Args:
-        store: a store that has one.
+        store: a store with a conflict resolver.
         key: the key.
-        told: what came.
-        relay: whether other nodes must hear of it from here, also where it is taken as it came.
+        told: the received version.
+        relay: replicate the version onward even if it is applied unchanged.
     """
     if told.stamp <= store.floor:
         return
@@ -128,34 +127,34 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
         if told.stamp > store.slot_floor(slot_of(key)):
             store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
         return
-    held = Version(known.value, known.deadline, known.stamp, known.vector)
-    kept = decide(held, told, lambda earlier, later: store.arbiter.resolve(store.name, key, earlier, later))
-    if kept is not held:
-        is_new = kept is not told
-        store.apply_version(key, kept.value, kept.deadline, kept.stamp, kept.vector, relay=relay or is_new)
+    local = Version(known.value, known.deadline, known.stamp, known.vector)
+    winner = decide(local, told, lambda earlier, later: store.arbiter.resolve(store.name, key, earlier, later))
+    if winner is not local:
+        is_new = winner is not told
+        store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=relay or is_new)
 
 
 def vector_told(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int, int] | None:
-    """Return what a change has seen, from what came with it; None where that cannot be.
+    """Return the version vector of a received change, or None if it is invalid.
 
     Args:
         stamp: the change's stamp.
-        vector: MORE tag 1; None where there was none: then the stamp says it all.
+        vector: MORE tag 1. If None, the vector is derived from the stamp.
     """
     clock = hlc_of(stamp)
     if vector is None:
         return {origin_of(stamp): clock}
-    # One that claims to have seen what comes after it would have later writes taken for seen.
+    # A vector ahead of its own stamp would make later writes look as if they had been seen.
     if not 0 < len(vector) <= VECTOR_NODES_MAX_COUNT or max(vector.values()) != clock:
         return None
     return vector
 
 
-def _fault(made: Any) -> str:
-    """Return what is wrong with a resolver's answer; empty where nothing is."""
-    if not isinstance(made, Version):
-        return f"it returned {type(made).__name__}, not a Version"
-    value, deadline = made.value, made.deadline
+def _validate(merged: Any) -> str:
+    """Describe why a resolver's result is invalid. Returns an empty string if it is valid."""
+    if not isinstance(merged, Version):
+        return f"it returned {type(merged).__name__}, not a Version"
+    value, deadline = merged.value, merged.deadline
     if value is not None and (not isinstance(value, bytes) or len(value) > VALUE_MAX_BYTES):
         return f"its value must be None or at most {VALUE_MAX_BYTES} bytes"
     if not isinstance(deadline, int) or not 0 <= deadline < 1 << 63:

@@ -1,4 +1,4 @@
-"""From a record as it is now to the ReplicateData that tells one peer of it."""
+"""Builds the ReplicateData request that sends a key's current state to one peer."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ FLUSH_COMMAND: Final = b"*1\r\n$7\r\nFLUSHDB\r\n"
 _NS_PER_MS: Final = 1_000_000
 _TTL_MAX_NS: Final = (1 << 64) - 1
 _FIXED_BYTES: Final = 18 + 21 + 64
-# Plain ints: they are compared for each message.
+# Plain ints, because they are compared for each message.
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 SET_KEPT: Final = int(Operation.SET_KEPT)
 AMEND: Final = -_APPLY
-"""What `Framed.operation` says of an APPLY that changes one key."""
+"""The `Framed.operation` of a delta: an APPLY that changes one key."""
 
 
 class RecordLike(Protocol):
@@ -42,7 +42,7 @@ class RecordLike(Protocol):
 
     @property
     def size(self) -> int:
-        """About how long the value is, in bytes."""
+        """Approximate size of the value in bytes."""
         ...
 
     @property
@@ -57,15 +57,15 @@ class RecordLike(Protocol):
 
 
 class OperationLogLike(Protocol):
-    """The last commands that changed long values; `hypercache.store.operation_log.OperationLog` is the one."""
+    """Recent commands that changed large values; see `hypercache.store.operation_log.OperationLog`."""
 
     def since(self, key: bytes, follows: int, stamp: int) -> list[tuple[bytes, ...]] | None:
-        """Return the commands that lead from one stamp of a key to another; None where they are not all remembered."""
+        """Return the commands between two stamps of a key, or None if some are no longer logged."""
         ...
 
 
 class SourceStore(Protocol):
-    """What is needed of a store to tell a peer of it; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that is needed to replicate it."""
 
     name: str
     floor: int
@@ -73,7 +73,7 @@ class SourceStore(Protocol):
 
     @property
     def operation_log(self) -> OperationLogLike:
-        """The last commands that changed long values."""
+        """Recent commands that changed large values."""
         ...
 
     def record(self, key: bytes) -> RecordLike | None:
@@ -81,20 +81,20 @@ class SourceStore(Protocol):
         ...
 
     def tombstone(self, key: bytes) -> int:
-        """Return the stamp under which a key was deleted, 0 where it was not."""
+        """Return the stamp of the key's deletion, or 0."""
         ...
 
     @property
     def backing(self) -> object | None:
-        """The storage tier behind the store; None for none."""
+        """The store's storage tier, or None."""
         ...
 
     def vector_of(self, key: bytes, stamp: int) -> dict[int, int] | None:
-        """Return what a record or a deletion has seen; None where its stamp says it all."""
+        """Return the version vector of a record or deletion, or None if the stamp implies it."""
         ...
 
     def is_evicted(self, key: bytes) -> bool:
-        """Say whether what is remembered of a key that is not held is no deletion: the storage tier has it."""
+        """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
         ...
 
     def slots_in_use(self) -> list[int]:
@@ -102,21 +102,21 @@ class SourceStore(Protocol):
         ...
 
     def tombstone_slots(self) -> list[int]:
-        """Return the slots with deleted keys that are remembered."""
+        """Return the slots that have tombstones."""
         ...
 
     def slot_keys(self, slot: int) -> list[bytes]:
-        """Return the keys of a slot, deleted ones too."""
+        """Return the keys of a slot, including deleted ones."""
         ...
 
 
 class Framed(NamedTuple):
-    """One request.
+    """An encoded request.
 
     Attributes:
-        operation: what it does.
-        stamp: under which stamp; 0 to a base peer.
-        payload: its bytes: with its extension, or, for a base peer, the whole frame; of a long value it is not joined.
+        operation: the operation code.
+        stamp: the change's stamp; 0 for a base peer.
+        payload: the payload with its extension, or the complete frame for a base peer. A large value stays in separate buffers.
     """
 
     operation: int
@@ -125,26 +125,25 @@ class Framed(NamedTuple):
 
     @property
     def is_whole(self) -> bool:
-        """Whether it sets a value, by itself or by a reference."""
+        """Whether it sets a full value, inline or by reference."""
         return self.operation in SETS or self.operation == SET_KEPT
 
     @property
     def is_long(self) -> bool:
-        """Whether what it tells is so long that the next change is worth telling as commands."""
+        """Whether the value is large enough to send its next change as a delta."""
         return len(self.payload) >= AMENDED_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
 
 class Framer:
-    """Makes the requests for one peer.
+    """Builds the replication requests for one peer.
 
     Args:
-        extended: the peer speaks version 0x02: it gets stamps. A base peer gets plain messages.
-        max_frame: the longest payload that the peer takes, in bytes.
+        extended: the peer speaks version 0x02 and gets stamps. A base peer gets unstamped messages.
+        max_frame: the largest payload that the peer accepts, in bytes.
 
     Attributes:
-        extended, max_frame: as given.
-        oversized: records that no frame that the peer takes can hold; it is told to delete the key instead.
-        reference_to: returns what names a value that the peer has sent and keeps, else None; None while the peer is away.
+        oversized: number of records too large for the peer's frames. The peer is sent a deletion instead.
+        reference_to: returns a reference to a value that the peer sent and still retains, or None. Unset while the peer is offline.
     """
 
     __slots__ = ("extended", "max_frame", "oversized", "reference_to")
@@ -156,7 +155,7 @@ class Framer:
         self.reference_to: Callable[[bytes], bytes | None] | None = None
 
     def floor(self, store: SourceStore, number: int) -> Framed:
-        """Return the request that tells of a store's floor; an extended peer's alone."""
+        """Return the request that replicates a store's floor. For extended peers only."""
         message = ReplicateData(_APPLY, 0, store.name, b"", FLUSH_COMMAND)
         return Framed(_APPLY, store.floor, stamped_head(number, store.floor) + message.encode_payload())
 
@@ -172,20 +171,17 @@ class Framer:
         trace: Trace | None = None,
         stands: int = 0,
     ) -> Framed | None:
-        """Return the request that tells of a key.
+        """Return the request that replicates a key, or None if there is nothing to send.
 
         Args:
-            store: its store.
+            store: the key's store.
             key: the key.
-            change: what is known of what changed.
+            change: the journaled change.
             now_ms: Unix milliseconds.
-            number: the request's.
-            stream: the stream that it travels on; 0 for the link's own.
-            trace: whose change it is, where that is traced.
-            stands: the stamp under which the peer has the key; 0 where nobody knows.
-
-        Returns:
-            None where there is nothing to be said of the key.
+            number: the request number.
+            stream: the stream to send on; 0 for the link's default stream.
+            trace: the trace of the write, if it is traced.
+            stands: the stamp at which the peer holds the key; 0 if unknown.
         """
         record = store.record(key)
         if record is None:
@@ -194,20 +190,20 @@ class Framer:
         ttl = ttl_of(record.deadline, stamp)
         if ttl and not self.extended:
             ttl = min(max(1, record.deadline - now_ms) * _NS_PER_MS, _TTL_MAX_NS)
-        # A change of deadline stands for the record only where nothing else has changed it since.
+        # A deadline change is sufficient only if the record has not changed since.
         follows = change.follows if change.stamp == stamp else 0
         if not follows and stands:
             commands = store.operation_log.since(key, stands, stamp)
             if commands is not None:
-                message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encoded, commands)))
+                message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encode_command, commands)))
                 if len(message.value) < record.size // 2:
-                    return self._framed(store, message, stamp, stands, number, stream, trace)._replace(operation=AMEND)
+                    return self._encode_request(store, message, stamp, stands, number, stream, trace)._replace(operation=AMEND)
         if follows:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:
             value = record.value
             if len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES > self.max_frame:
-                # Better that the peer has nothing than an old value.
+                # A missing key at the peer is better than a stale value.
                 self.oversized += 1
                 return self._deletion(store, key, Change(0, stamp, store.floor), number, stream, trace)
             reference = self.reference_to(value) if self.reference_to is not None and type(value) is bytes else None
@@ -215,20 +211,20 @@ class Framer:
                 message = set_message(store.name, key, value, ttl)
             else:
                 message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
-        return self._framed(store, message, stamp, follows, number, stream, trace)
+        return self._encode_request(store, message, stamp, follows, number, stream, trace)
 
     def _deletion(
         self, store: SourceStore, key: bytes, change: Change, number: int, stream: int, trace: Trace | None
     ) -> Framed | None:
-        """Return the deletion of a key that is gone."""
+        """Return the deletion request for a missing key."""
         stamp, evicted = deletion_of(store, key, change, extended=self.extended)
         if not stamp:
             return None
-        # A deletion that names what it follows is an eviction: the storage tier knows more.
+        # A deletion with `follows` set is an eviction: the storage tier still has the record.
         follows = stamp - 1 if evicted else 0
-        return self._framed(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, number, stream, trace)
+        return self._encode_request(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, number, stream, trace)
 
-    def _framed(
+    def _encode_request(
         self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, number: int, stream: int, trace: Trace | None
     ) -> Framed:
         if not self.extended:
@@ -240,24 +236,23 @@ class Framer:
             more = More(vector, follows=follows) if follows or vector is not None else None
             head = encode_extension(Extension(number, stream=stream, stamp=stamp, trace=trace, more=more), b"")
             if trace is not None and len(head) + sum(map(len, message.encode_pieces())) > self.max_frame:
-                # The record is worth more than its trace.
+                # Drop the trace so that the record fits.
                 head = encode_extension(Extension(number, stream=stream, stamp=stamp, more=more), b"")
         if len(message.value) > TRANSFER_PART_BYTES:
             return Framed(message.operation, stamp, Pieces(head, *message.encode_pieces()))
         return Framed(message.operation, stamp, head + message.encode_payload())
 
 
-def records_request(store: str, told: bytes, number: int) -> Framed:
-    """Return the request that tells an extended peer of several records of a store, which is a SlotRecords."""
-    return Framed(_RECORDS, 0, request_head(number) + ReplicateData(_RECORDS, 0, store, b"", told).encode_payload())
+def records_request(store: str, batch: bytes, number: int) -> Framed:
+    """Return the request that sends an encoded SlotRecords batch to an extended peer."""
+    return Framed(_RECORDS, 0, request_head(number) + ReplicateData(_RECORDS, 0, store, b"", batch).encode_payload())
 
 
 def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: bool = True) -> tuple[int, bool]:
-    """Return under which stamp a key that is gone is deleted at a peer, and whether it was evicted: the storage tier knows more.
+    """Return the stamp with which a peer deletes a missing key, and whether the key was evicted to the storage tier.
 
-    That is its tombstone's, or, where it has none, that of the change: a record may be dropped without a tombstone (it was evicted)
-    before the peer heard of it, and the peer must not keep what it had before. The stamp is 0 where there is nothing to be said: a
-    flush since then has told the peer already.
+    The stamp is the tombstone's or, without one, the change's: a record may be evicted without a tombstone before it is replicated,
+    and the peer must not keep its older value. The stamp is 0 if a later flush already covers the key.
     """
     stamp = store.tombstone(key)
     if stamp:
@@ -267,6 +262,6 @@ def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: boo
     return stamp, store.backing is not None
 
 
-def _encoded(command: Sequence[bytes]) -> bytes:
-    """Return a command in RESP."""
+def _encode_command(command: Sequence[bytes]) -> bytes:
+    """Encode a command in RESP."""
     return b"*%d\r\n" % len(command) + b"".join([b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in command])

@@ -1,4 +1,4 @@
-"""The outbox: the keys that a replica of any level, or the log on disk, must still hear of, each once, oldest first."""
+"""Outbox: a deduplicated FIFO queue of the keys still to be sent to a replica or written to the disk log."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ Group = TypeVar("Group")
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """What is known of a change when it is noted; many keys share one.
+    """Metadata of a journaled change. Many keys share one instance.
 
     Attributes:
-        follows: the stamp that a mere change of deadline followed; 0 where the whole record must be told.
-        stamp: of a change of deadline its own; else one at or after it, under which the key is deleted at the peer where the
-            record is gone by the time it would be sent (evicted, say); 0 where nothing is to be said then.
-        floor: the store's floor at that time.
+        follows: for a deadline change, the stamp of the record it applies to; 0 if the full record must be sent.
+        stamp: for a deadline change, its stamp. Otherwise a stamp at or after the change, used to delete the key at the peer if the
+            record is gone (evicted, for example) when it is sent; 0 to send nothing in that case.
+        floor: the store's floor at the time of the change.
     """
 
     follows: int
@@ -30,11 +30,11 @@ class Change(msgspec.Struct, frozen=True, gc=False):
 
 
 COPIED = Change(0, 0, 0)
-"""A key of a full copy: where it is gone, there is nothing to say."""
+"""Marks a key of a full copy. Nothing is sent if the key is gone."""
 
 
 class Alike(msgspec.Struct, frozen=True):
-    """Keys of which the same is known: yields pairs, as a run of an outbox has them."""
+    """Keys that share one `Change`. Iterates as (key, change) pairs, like a batch from an outbox."""
 
     keys: list[bytes]
     change: Change
@@ -47,9 +47,10 @@ class Alike(msgspec.Struct, frozen=True):
 
 
 def merged(first: Change, second: Change) -> Change:
-    """Return one change for two of the same key.
+    """Merge two changes of the same key.
 
-    Two changes of deadline are one only where the second follows the first: a value that came in between is not the peer's.
+    Two deadline changes remain a deadline change only if the second directly follows the first. Otherwise the peer lacks the value
+    written in between.
     """
     if not second.follows:
         return second
@@ -58,26 +59,26 @@ def merged(first: Change, second: Change) -> Change:
 
 
 class Outbox(Generic[Group]):
-    """Keys by groups: by store, or by slot where a slot's keys travel together.
+    """Queue of changed keys, grouped by store, or by slot if a slot's keys are sent together.
 
-    It names keys, not values: what is sent is what a key is when its turn comes. A generation of a group's keys is taken while the
-    next one gathers, so that taking is an iteration: a dictionary whose head is popped again and again takes quadratic time.
+    It holds only keys; the value is read at send time. One generation of a group's keys is consumed by iteration while the next
+    accumulates, because repeatedly popping the first item of a dict takes quadratic time.
 
     Args:
-        limit: how many keys to hold; one more empties the outbox, and the peer needs a full copy.
+        limit: maximum number of keys. Exceeding it empties the outbox, and the peer needs a full copy.
 
     Attributes:
-        overflows: how often that happened.
-        count: how many keys wait.
+        overflows: number of times the limit was exceeded.
+        count: number of queued keys.
     """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.overflows = 0
-        self._gathering: OrderedDict[Group, dict[bytes, Change]] = OrderedDict()
+        self._pending: OrderedDict[Group, dict[bytes, Change]] = OrderedDict()
         self._group: Any = None
         self._taking: Iterator[tuple[bytes, Change]] = iter(())
-        self._taking_count = 0
+        self._current_count = 0
         self.count = 0
 
     def __len__(self) -> int:
@@ -85,22 +86,22 @@ class Outbox(Generic[Group]):
 
     @property
     def is_crowded(self) -> bool:
-        """Whether it is full by half."""
+        """Whether it is more than half full."""
         return 2 * self.count > self.limit
 
     def add(self, group: Group, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
-        """Add changed keys. Of ``whole`` the record or its deletion must be told, of ``deadlines`` the deadline alone.
+        """Add changed keys: ``whole`` need the full record or its deletion, ``deadlines`` only the deadline.
 
         Returns:
-            False where they did not fit: the outbox is empty now, and the peer needs a full copy.
+            False on overflow. The outbox is then empty, and the peer needs a full copy.
         """
-        keys = self._gathering.setdefault(group, {})
+        keys = self._pending.setdefault(group, {})
         before = len(keys)
         keys.update(whole)
         if deadlines:
             for key, change in deadlines.items():
-                held = keys.get(key)
-                keys[key] = change if held is None else merged(held, change)
+                queued = keys.get(key)
+                keys[key] = change if queued is None else merged(queued, change)
         self.count += len(keys) - before
         if self.count > self.limit:
             self.clear()
@@ -109,69 +110,69 @@ class Outbox(Generic[Group]):
         return True
 
     def add_copies(self, group: Group, keys: Iterable[bytes]) -> None:
-        """Add keys that other nodes have changed, whatever the limit; what is known of a change that was made here stays."""
-        waiting = self._gathering.setdefault(group, {})
+        """Add keys changed by other nodes, ignoring the limit. A queued local full-record change keeps its metadata."""
+        waiting = self._pending.setdefault(group, {})
         before = len(waiting)
         for key in keys:
-            held = waiting.get(key)
-            if held is None or held.follows:
+            queued = waiting.get(key)
+            if queued is None or queued.follows:
                 waiting[key] = COPIED
         self.count += len(waiting) - before
 
     def pop(self) -> tuple[Group, bytes, Change] | None:
-        """Take the next key: (group, key, change); None where there is none."""
+        """Remove and return the next (group, key, change), or None if the outbox is empty."""
         while True:
             for key, change in self._taking:
                 self.count -= 1
-                self._taking_count -= 1
-                # What is sent is the record as it is now: a later change of the same key goes with it.
-                gathering = self._gathering.get(self._group)
-                later = gathering.pop(key, None) if gathering else None
+                self._current_count -= 1
+                # The current record is sent, so it also covers a later change of the same key.
+                pending = self._pending.get(self._group)
+                later = pending.pop(key, None) if pending else None
                 if later is None:
                     return self._group, key, change
                 self.count -= 1
                 return self._group, key, merged(change, later)
-            if not self._gathering:
+            if not self._pending:
                 return None
-            self._group, generation = self._gathering.popitem(last=False)
+            self._group, generation = self._pending.popitem(last=False)
             self._taking = iter(generation.items())
-            self._taking_count = len(generation)
+            self._current_count = len(generation)
 
-    def pop_run(self, most: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
-        """Take the next keys of one group: (group, [(key, change)]), ``most`` at most; None where there is none."""
+    def pop_run(self, max_count: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
+        """Remove up to ``max_count`` keys of one group. Returns (group, [(key, change)]), or None if the outbox is empty."""
         first = self.pop()
         if first is None:
             return None
         group, key, change = first
-        run = list(islice(self._taking, most - 1))
-        self.count -= len(run)
-        self._taking_count -= len(run)
-        gathering = self._gathering.get(group)
-        if gathering:
-            for place, (other, earlier) in enumerate(run):
-                later = gathering.pop(other, None)
+        batch = list(islice(self._taking, max_count - 1))
+        self.count -= len(batch)
+        self._current_count -= len(batch)
+        pending = self._pending.get(group)
+        if pending:
+            for index, (other, earlier) in enumerate(batch):
+                later = pending.pop(other, None)
                 if later is not None:
                     self.count -= 1
-                    run[place] = other, merged(earlier, later)
-        run.insert(0, (key, change))
-        return group, run
+                    batch[index] = other, merged(earlier, later)
+        batch.insert(0, (key, change))
+        return group, batch
 
     def pop_group(self) -> tuple[Group, dict[bytes, Change]]:
-        """Take all keys of the group that has waited longest; for who takes none singly."""
-        group, keys = self._gathering.popitem(last=False)
+        """Remove all keys of the oldest group. Must not be mixed with `pop`."""
+        group, keys = self._pending.popitem(last=False)
         self.count -= len(keys)
         return group, keys
 
     def forget(self, group: Group) -> None:
-        """Drop what is held of a group: its store was flushed."""
-        self.count -= len(self._gathering.pop(group, {}))
+        """Drop a group's keys after its store was flushed."""
+        self.count -= len(self._pending.pop(group, {}))
         if group == self._group:
-            self.count -= self._taking_count
-            self._taking_count = 0
+            self.count -= self._current_count
+            self._current_count = 0
             self._taking = iter(())
 
     def clear(self) -> None:
-        """Drop everything."""
-        self._gathering.clear()
+        """Drop all keys."""
+        self._pending.clear()
         self._taking = iter(())
-        self._taking_count = self.count = 0
+        self._current_count = self.count = 0

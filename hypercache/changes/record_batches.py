@@ -1,7 +1,7 @@
-"""Records of several keys in one message: written from a store, and put into one.
+"""Encodes batches of records from a store and applies them to a store.
 
-Of nearly all records there is no more to say than key, value, deadline and stamp. So compiled code, where there is some, copies
-them from table to message and back. It leaves out what is rare.
+Most records consist only of key, value, deadline and stamp. The compiled core, if available, copies those directly between table
+and message, and leaves the rare cases to Python.
 """
 
 from __future__ import annotations
@@ -29,106 +29,106 @@ if COMPILED:
 _HEAD_BYTES: Final = 5
 _ENTRY_BYTES: Final = 33
 PROMPT: Final = bytes(_HEAD_BYTES)
-"""A `SlotRecords`, encoded, that tells of nothing: who gets it gives the answers that it has put off."""
+"""An empty encoded `SlotRecords`. It makes the receiver send its deferred acks."""
 
 
 def tell_records(
-    store: SourceStore, keys: Keys, at: int, acknowledged: Container[tuple[str, bytes]]
+    store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
 ) -> tuple[bytes, Keys, Keys, int]:
-    """Write what one message tells of the next keys: of their records, and of what was deleted.
+    """Encode the records and deletions of the next keys into one message.
 
     Args:
-        store: has their records.
-        keys: the keys, each with what is known of its change.
-        at: where the next one stands.
-        acknowledged: keys, by store, of which the peer may be told by commands.
+        store: the source store.
+        keys: (key, change) pairs.
+        start: index of the first key to encode.
+        acknowledged: the (store, key) pairs that may be sent to the peer as deltas.
 
     Returns:
-        A `SlotRecords`, encoded; the keys that need no more than that, none where it has no records; those that must be told by
-        themselves; where the first key stands that was not looked at.
+        The encoded `SlotRecords`; the keys it covers (empty if it has no records); the keys that need a request of their own; and
+        the index of the first unprocessed key.
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        told: tuple[bytes, Keys, Keys, int] = _compiled.tell_records(
-            store, keys, at, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of
+        result: tuple[bytes, Keys, Keys, int] = _compiled.tell_records(
+            store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of
         )
-        return told
-    return tell_in_python(store, keys, at, acknowledged)
+        return result
+    return tell_in_python(store, keys, start, acknowledged)
 
 
-def tell_keys(store: SourceStore, keys: list[bytes], at: int, change: Change) -> tuple[bytes, list[bytes], list[bytes], int]:
-    """Write what one message tells of the next keys, of which the whole is wanted.
+def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change) -> tuple[bytes, list[bytes], list[bytes], int]:
+    """Encode the full records of the next keys into one message.
 
     Args:
-        store: has their records.
+        store: the source store.
         keys: the keys.
-        at: where the next one stands.
-        change: what is known of the change of all.
+        start: index of the first key to encode.
+        change: the change that all keys share.
 
     Returns:
-        As `tell_records`, with keys alone.
+        The same as `tell_records`, with bare keys instead of pairs.
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        told: tuple[bytes, list[bytes], list[bytes], int] = _compiled.tell_keys(
-            store, keys, at, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of
+        result: tuple[bytes, list[bytes], list[bytes], int] = _compiled.tell_keys(
+            store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of
         )
-        return told
-    payload, run, alone, end = tell_in_python(store, [(key, change) for key in keys[at:]], 0, ())
-    return payload, [key for key, _ in run], [key for key, _ in alone], at + end
+        return result
+    payload, batch, individual, end = tell_in_python(store, [(key, change) for key in keys[start:]], 0, ())
+    return payload, [key for key, _ in batch], [key for key, _ in individual], start + end
 
 
 def tell_in_python(
-    store: SourceStore, keys: Keys, at: int, acknowledged: Container[tuple[str, bytes]]
+    store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
 ) -> tuple[bytes, Keys, Keys, int]:
-    """Do what `tell_records` does, for any store."""
-    gone: list[QuorumRecord] = []
+    """Pure Python version of `tell_records`, for any store."""
+    deletions: list[QuorumRecord] = []
     records: list[QuorumRecord] = []
-    run: Keys = []
-    alone: Keys = []
+    batch: Keys = []
+    individual: Keys = []
     size = _HEAD_BYTES + len(store.name.encode())
-    while at < len(keys) and size < REPLICATION_RUN_BYTES:
-        key, change = keys[at]
+    while start < len(keys) and size < REPLICATION_RUN_BYTES:
+        key, change = keys[start]
         record = None if change.follows else store.record(key)
         if change.follows or (store.name, key) in acknowledged or (record is not None and record.size >= AMENDED_VALUE_MIN_BYTES):
-            alone.append(keys[at])
+            individual.append(keys[start])
         else:
-            run.append(keys[at])
+            batch.append(keys[start])
             if record is not None:
                 records.append(entry(RECORD, key, record.stamp, record.deadline, record.value))
                 size += _ENTRY_BYTES + len(key) + len(record.value)
             else:
                 stamp, evicted = deletion_of(store, key, change)
                 if stamp:
-                    gone.append(entry(EVICTED if evicted else TOMBSTONE, key, stamp))
+                    deletions.append(entry(EVICTED if evicted else TOMBSTONE, key, stamp))
                     size += _ENTRY_BYTES + len(key)
-        at += 1
-    # What is gone stands first: it makes room where there is none.
-    told = SlotRecords(store.name, (*gone, *records))
-    return told.encode_payload(), run if told.records else [], alone, at
+        start += 1
+    # Deletions come first, so that they free memory for the records.
+    result = SlotRecords(store.name, (*deletions, *records))
+    return result.encode_payload(), batch if result.records else [], individual, start
 
 
 def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[Any], bool] | None) -> int:
-    """Put the first records of a `SlotRecords` into a store, as far as there is nothing more to them.
+    """Apply the leading records of an encoded `SlotRecords`, up to the first one that needs the Python path.
 
     Args:
-        store: where they belong.
-        data: the message, encoded.
-        latest_ms: no stamp may be later, Unix milliseconds.
-        has_room: asked for each record, ``has_room(store)``; None where there is enough for all.
+        store: the target store.
+        data: the encoded message.
+        latest_ms: the latest acceptable stamp time, Unix milliseconds.
+        has_room: ``has_room(store)`` is called for each record; None if all of them fit.
 
     Returns:
-        How many were seen to; -1 where that is all.
+        The number of records handled, or -1 if all were.
     """
     if not COMPILED:
         return 0
-    taken: int = _compiled.take_records(store, data, latest_ms, has_room)
-    return taken
+    applied: int = _compiled.take_records(store, data, latest_ms, has_room)
+    return applied
 
 
 def take_later(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
-    """Put the first records into a store, as long as each is later than what is held and no more; return how many they are."""
+    """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
     if not COMPILED or max([len(each.value) for each in records], default=0) >= AMENDED_VALUE_MIN_BYTES:
         return 0
-    taken: int = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
-    return len(records) if taken < 0 else taken
+    applied: int = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
+    return len(records) if applied < 0 else applied

@@ -1,9 +1,9 @@
-"""How a record is told and written down: its value, or its end, with deadline and stamp.
+"""Wire and disk encoding of a record or deletion, with its deadline and stamp.
 
-A ReplicateData tells of one record, over links and in the files of a node's own stores. Of a QuorumRecord many go into one
-message. In both a string is its bytes. The value of another type (`hypercache.values.Encoded`) is marked, so that a
-release without such types never takes it for a string: it is an operation of its own, which is refused, and a kind of its own
-with a clock that is too far ahead, which is put off.
+A ReplicateData carries one record, on links and in store files. QuorumRecords are batched, many per message. In both, a string is
+stored as its bytes. Values of other types (`hypercache.values.Encoded`) are marked, so that a release without those types never
+mistakes them for strings: ReplicateData uses a separate operation, which such a release refuses, and QuorumRecord uses a separate
+kind with a clock far in the future, which it answers with RETRY_LATER.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ TOMBSTONE: Final = 1
 NOTHING: Final = 2
 EVICTED: Final = 3
 AMENDED: Final = 4
-"""A record that is told by what made it of the one before: in the place of its value stand that one's stamp and the commands."""
+"""A delta. Its value field holds the stamp of the base record and the commands."""
 
 TYPED: Final = 5
-"""A record whose value is no string."""
+"""A record whose value is not a string."""
 
 RECORD_BYTES: Final = 40
-"""What a QuorumRecord takes beside its key and its value, at most."""
+"""Maximum size of a QuorumRecord, excluding its key and value."""
 
 _TYPED_CLOCK: Final = 1 << 63
 _CLOCK_MASK: Final = _TYPED_CLOCK - 1
-# Plain ints: they are compared for each message.
+# Plain ints, because they are compared for each message.
 _SET: Final = int(Operation.SET)
 _SET_TYPED: Final = int(Operation.SET_TYPED)
 SETS: Final = (_SET, _SET_TYPED)
@@ -39,23 +39,23 @@ SETS: Final = (_SET, _SET_TYPED)
 
 
 def set_message(store: str, key: bytes, value: bytes, ttl: int) -> ReplicateData:
-    """Return what tells that a record is set; its stamp goes with it.
+    """Return the message that sets a record. The stamp is sent separately, in the extension.
 
-    ``ttl`` is as `hypercache.changes.stamps.ttl_of` has it.
+    ``ttl`` is a result of `hypercache.changes.stamps.ttl_of`.
     """
     return ReplicateData(_SET if type(value) is bytes else _SET_TYPED, ttl, store, key, value)
 
 
 def value_set(message: ReplicateData) -> bytes:
-    """Return the value of a message that sets one."""
+    """Return the value of a SET or SET_TYPED message."""
     return message.value if message.operation == _SET else Encoded(message.value)
 
 
 def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b"") -> QuorumRecord:
-    """Return what tells of a record, or its end, in one message with others.
+    """Return the batch entry for a record or deletion.
 
     Args:
-        kind: what it is; of a `RECORD` the value says whether it is `TYPED`.
+        kind: the entry kind. `RECORD` becomes `TYPED` if the value is not a string.
         key: the key.
         stamp: its stamp.
         deadline: Unix milliseconds; 0 for none.
@@ -68,17 +68,17 @@ def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b
 
 
 def stamp_in(record: QuorumRecord) -> int:
-    """Return the stamp that an entry tells."""
+    """Return an entry's stamp."""
     return joined(record.hlc & _CLOCK_MASK, record.origin)
 
 
 def latest_stamp_in(records: Iterable[QuorumRecord]) -> int:
-    """Return a stamp with the latest clock that some entries tell; 0 for none."""
+    """Return a stamp with the latest clock among the entries, or 0 if there are none."""
     return joined(max([each.hlc & _CLOCK_MASK for each in records], default=0), 0)
 
 
 def value_in(record: QuorumRecord) -> bytes | None:
-    """Return the value that an entry tells; None where it tells none."""
+    """Return an entry's value, or None if it carries none."""
     if record.kind == RECORD:
         return record.value
     return Encoded(record.value) if record.kind == TYPED else None

@@ -24,22 +24,22 @@ def make_stamp(now_ms: int, origin: int, counter: int = 0) -> int:
 
 
 def hlc_of(stamp: int) -> int:
-    """Return the hybrid logical clock's 64 bits."""
+    """Return the stamp's 64-bit hybrid logical clock."""
     return stamp >> ORIGIN_BITS
 
 
 def origin_of(stamp: int) -> int:
-    """Return the id of the node that made the stamp."""
+    """Return the id of the node that issued the stamp."""
     return stamp & ORIGIN_MASK
 
 
 def halves(stamp: int) -> tuple[int, int]:
-    """Return the clock of a stamp, and the id of the node that made it."""
+    """Split a stamp into its clock and node id."""
     return stamp >> ORIGIN_BITS, stamp & ORIGIN_MASK
 
 
 def joined(hlc: int, origin: int) -> int:
-    """Return a stamp from its halves."""
+    """Build a stamp from a clock and a node id."""
     return hlc << ORIGIN_BITS | origin
 
 
@@ -49,27 +49,25 @@ def milliseconds_of(stamp: int) -> int:
 
 
 def is_too_far_ahead(stamp: int, now_ms: int, skew_max_ms: int) -> bool:
-    """Say whether a stamp is so far in the future that it must be refused (consistency.md, rule 7)."""
+    """Return True if a stamp is so far in the future that it must be refused (consistency.md, rule 7)."""
     return milliseconds_of(stamp) > now_ms + skew_max_ms
 
 
 def ttl_of(deadline: int, stamp: int) -> int:
-    """Return the ``ttl`` of a stamped message: the nanoseconds from the stamp to a deadline (consistency.md, rule 9).
+    """Return the ``ttl`` of a stamped message: the nanoseconds from the stamp to the deadline (consistency.md, rule 9).
 
-    Where other clocks are ahead of a node's own, so are its stamps, and the deadline may lie before the stamp: the number is in
-    two's complement.
-
-    The deadline is in Unix milliseconds, 0 for none.
+    If other clocks are ahead of this node's, so are its stamps, and the deadline may precede the stamp. The result is therefore in
+    two's complement. ``deadline`` is in Unix milliseconds, 0 for none.
     """
     if not deadline:
         return 0
-    # 0 says that there is none, and a nanosecond less is still the same millisecond.
+    # 0 means no deadline, so use -1 ns, which rounds to the same millisecond.
     ttl = (deadline - milliseconds_of(stamp)) * _NS_PER_MS or -1
     return min(ttl, _TTL_MAX_NS) % _TTL_END
 
 
 def deadline_of(ttl: int, stamp: int) -> int:
-    """Return the deadline that a stamped message tells by its ``ttl``, Unix milliseconds; 0 for none."""
+    """Convert the ``ttl`` of a stamped message to a deadline in Unix milliseconds; 0 for none."""
     if not ttl:
         return 0
     since = ttl if ttl <= _TTL_MAX_NS else ttl - _TTL_END

@@ -1,4 +1,4 @@
-"""Which keys traced requests have changed, until their changes are on their way to the peers."""
+"""Remembers the traces of changed keys until the changes are sent to the peers."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ if TYPE_CHECKING:
 
 
 class TracedKeys:
-    """Keys by store, each with the trace of its last traced change, bounded: a further one takes the place of the oldest.
+    """The trace of the last traced write of each key. At the size limit a new entry replaces the oldest.
 
-    A key over `TRACED_KEY_MAX_BYTES` is not remembered: its change travels untraced.
+    Changes of keys longer than `TRACED_KEY_MAX_BYTES` are sent without a trace.
 
     Attributes:
-        held: (store, key) to trace, the oldest first; mostly empty, which a look at it costs nothing.
+        held: maps (store, key) to its trace, oldest first. Usually empty, which is cheap to check.
     """
 
     __slots__ = ("_limit", "held")
@@ -26,7 +26,7 @@ class TracedKeys:
         self.held: dict[tuple[str, bytes], Trace] = {}
 
     def add(self, store: str, key: bytes, trace: Trace) -> None:
-        """Remember that a request changed a key."""
+        """Record that a traced request changed a key."""
         held = self.held
         held.pop((store, key), None)
         if len(key) > TRACED_KEY_MAX_BYTES:
@@ -36,11 +36,11 @@ class TracedKeys:
         held[store, key] = trace
 
     def forget_store(self, store: str) -> None:
-        """Forget the keys of a store: it was flushed."""
+        """Drop the keys of a flushed store."""
         for each in [each for each in self.held if each[0] == store]:
             del self.held[each]
 
     def take(self) -> dict[tuple[str, bytes], Trace]:
-        """Return everything and forget it."""
-        taken, self.held = self.held, {}
-        return taken
+        """Remove and return all entries."""
+        traces, self.held = self.held, {}
+        return traces

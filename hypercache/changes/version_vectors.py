@@ -1,7 +1,7 @@
-"""Version vectors: which writes of which nodes a value has seen, so that two writes that knew nothing of each other are told apart.
+"""Version vectors: they record which writes a value has seen, so that concurrent writes can be detected.
 
-A write is known by the node that made it and that node's clock, which is its stamp. A value that has seen what another one is made
-of replaces it; where neither has, they are in conflict, and a resolver decides (`decide`).
+A write is identified by its stamp: the node and that node's clock. A version that has seen all writes of another replaces it. If
+neither has seen the other, they conflict and a resolver decides (`decide`).
 """
 
 from __future__ import annotations
@@ -18,18 +18,20 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _REVISION_BITS: Final = 24
-"""A version that was made of others has the latest of their stamps, plus at most 2^24: it is no write of its own, and later than
-both. The ids of nodes are drawn from 64 bits, so the stamps of two writes are further apart."""
+"""A merged version gets the later of the two stamps plus at most 2^24, so it is later than both but is not a new write.
+
+Node ids are random 64-bit numbers, so the stamps of two distinct writes are further apart than that.
+"""
 
 
 class Version(msgspec.Struct, frozen=True):
-    """One of the values that a key was given.
+    """One version of a key's value.
 
     Attributes:
-        value: the value; None where the key was deleted, evicted, or has expired.
-        deadline: when it expires, Unix milliseconds; 0 for never.
-        stamp: its stamp; of what a resolver makes it does not count.
-        vector: by node id, the clock of its last write that this has seen; it does not count either then.
+        value: the value; None if the key was deleted, was evicted or has expired.
+        deadline: expiry time in Unix milliseconds; 0 for never.
+        stamp: the stamp. Ignored in a resolver's result.
+        vector: maps each node id to the clock of its last write that this version has seen. Ignored in a resolver's result.
     """
 
     value: bytes | None
@@ -38,25 +40,25 @@ class Version(msgspec.Struct, frozen=True):
     vector: Mapping[int, int] = {}
 
     def has_seen(self, other: Version) -> bool:
-        """Say whether this was written, or made, by somebody who had all that the other one is made of."""
+        """Return True if this version has seen all writes that ``other`` consists of."""
         seen, clock = self.vector, hlc_of(other.stamp)
         origin = origin_of(other.stamp)
         if other.vector.get(origin) == clock:
-            # A write. Whoever has seen it has seen what it had seen, whatever vectors have left out since.
+            # `other` is a single write. Having seen it implies having seen its history, even if the vectors were pruned since.
             return seen.get(origin, 0) >= clock
         return all(seen.get(node, 0) >= count for node, count in other.vector.items())
 
 
 class Resolver(Protocol):
-    """Decides between two versions; `hypercache.interfaces.IConflictResolver`."""
+    """Resolves a conflict between two versions; see `hypercache.interfaces.IConflictResolver`."""
 
     def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
-        """Return what is kept."""
+        """Return the version to keep."""
         ...
 
 
 class LaterStamp:
-    """Takes the later stamp: what stores without vectors do."""
+    """Last-writer-wins resolver. It behaves like a store without version vectors."""
 
     name = "later-stamp"
 
@@ -65,42 +67,40 @@ class LaterStamp:
         return later
 
 
-def decide(held: Version, told: Version, resolve: Callable[[Version, Version], Version | None]) -> Version:
-    """Decide between what is held of a key and what came from another node.
+def decide(local: Version, remote: Version, resolve: Callable[[Version, Version], Version | None]) -> Version:
+    """Choose between, or merge, the local and a remote version of a key.
 
-    All nodes come to the same in the end, in whichever order they hear of which versions, and whatever the resolver does: what is
-    made of two versions is no new write. It has seen what both have, so that it is in conflict with neither, and of two that have
-    seen the same the later stamp wins. Where the resolver cannot say, the later stamp wins too, and nothing is made: so a node that
-    can say still finds both.
+    All nodes converge, for any delivery order and any resolver. A merged version is not a new write: it has seen everything that
+    its inputs have, so it conflicts with neither. Between two versions with the same history the later stamp wins. If the resolver
+    gives no result, the later stamp also wins and nothing is merged, so a node with a working resolver still detects the conflict.
 
     Args:
-        held: what is held.
-        told: what came.
-        resolve: asked where neither has seen the other, with the earlier stamp first; returns None where it cannot say.
+        local: the local version.
+        remote: the received version.
+        resolve: called with concurrent versions, the earlier stamp first. Returns None if it cannot decide.
 
     Returns:
-        One of both where that is to be kept as it is, else a new version, which the other nodes must hear of. Its stamp is never
-        earlier than that of either.
+        One of the inputs, or a new version that must be replicated. Its stamp is at least that of either input.
     """
-    earlier, later = (held, told) if held.stamp < told.stamp else (told, held)
+    earlier, later = (local, remote) if local.stamp < remote.stamp else (remote, local)
     has_earlier, has_later = later.has_seen(earlier), earlier.has_seen(later)
-    if has_earlier or held.stamp == told.stamp:
+    if has_earlier or local.stamp == remote.stamp:
         return later
     if has_later:
-        # Versions that were made of others may be later than what has seen them.
+        # A merged version can have a later stamp than a version that has seen it.
         return _revised(earlier, later.stamp, earlier.vector)
-    made = resolve(earlier, later)
-    if made is None:
+    merged = resolve(earlier, later)
+    if merged is None:
         return later
     vector = dict(earlier.vector)
     for node, clock in later.vector.items():
         if clock > vector.get(node, 0):
             vector[node] = clock
-    return _revised(made, later.stamp, vector)
+    return _revised(merged, later.stamp, vector)
 
 
 def _revised(version: Version, stamp: int, vector: Mapping[int, int]) -> Version:
-    """Return a version with a stamp a little later than another, which depends on nothing but what it is."""
+    """Return the version with a stamp slightly after ``stamp``. The offset depends only on the version's content."""
     value, deadline = version.value, version.deadline
     digest = xxhash.xxh64(msgspec.msgpack.encode((value is None, deadline, sorted(vector.items()))))
     digest.update(value or b"")

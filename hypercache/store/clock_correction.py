@@ -1,7 +1,7 @@
 """Rewrites future stamps after a fast clock was corrected (docs/internals/replication.md, "Clock skew").
 
-Other nodes refuse stamps that are too far ahead, and this one would go on to give such, for its stamps never go back. So those that
-it has given go: nobody else has them.
+Other nodes refuse stamps that are too far ahead, and because stamps never decrease, this node would keep issuing them. The future
+stamps can be removed safely, since no other node has accepted them.
 """
 
 from __future__ import annotations
@@ -15,64 +15,64 @@ from hypercache.store.slot_ops import Slotwise
 if TYPE_CHECKING:
     from hypercache.store.operation_log import OperationLog
 
-_AGO: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
-"""Forty years: a stamp that is made earlier by this is before all that are given today, and keeps its place among its like."""
+_BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
+"""Forty years. Stamps moved back by this precede all current stamps and keep their relative order."""
 
 
 class Corrected(Slotwise):
-    """Records whose stamps can be corrected; the base of `hypercache.store.Store`, which documents it."""
+    """Base class of `hypercache.store.Store` that adds clock correction."""
 
     __slots__ = ()
 
     operation_log: OperationLog
 
     def correct(self, limit: int, *, anew: bool) -> int:
-        """Lower the store's stamps to a limit; new ones follow the clock again.
+        """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
 
-        No other node has taken a stamp above ``limit``. ``anew`` rewrites such records and deletions, and tells others of them, in
-        slots whose primary this node is: a primary has the latest state. In other slots, and without ``anew`` in all, they give way
-        to what the primary has. Returns how many had such stamps.
+        No other node has accepted a stamp above ``limit``. With ``anew``, the records and deletions in this node's primary slots
+        get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
+        primary's copy.
         """
-        table, buried, owned = self.table, self._tombstones, self.owned
-        # To ask for these has an earlier flush take what is left for it, by the floor that it had.
+        table, tombstones, owned = self.table, self._tombstones, self.owned
+        # This call completes a pending lazy flush while its floor is still unchanged.
         self.slots_in_use()
         slots = list(slots_in(self.slots_shown()))
         table.turn_back(table.now_ms << MS_SHIFT)
-        self.floor = _ago(self.floor, limit)
-        buried.forget_marks_above(limit)
+        self.floor = _backdate(self.floor, limit)
+        tombstones.forget_marks_above(limit)
         self.operation_log.clear()
         if self._histories is not None:
             self._histories.clear()
-        late: list[tuple[int, bytes]] = []
+        future: list[tuple[int, bytes]] = []
         for slot in slots:
             latest = max([stamp for _, stamp in self.slot_summary(slot)], default=0)
             if latest <= limit:
                 table.observe(latest)
                 continue
             for key in self.slot_keys(slot):
-                stamp = table.stamp_of(key) or buried.get(slot, key)
+                stamp = table.stamp_of(key) or tombstones.get(slot, key)
                 if stamp > limit:
-                    late.append((slot, key))
+                    future.append((slot, key))
                 else:
                     table.observe(stamp)
-        for slot, key in late:
+        for slot, key in future:
             self._restamp(slot, key, limit, anew=anew and (owned is None or bool(owned[slot])))
-        return len(late)
+        return len(future)
 
     def _restamp(self, slot: int, key: bytes, limit: int, *, anew: bool) -> None:
-        table, buried = self.table, self._tombstones
-        held = table.stamp_of(key)
-        stamp = table.next_stamp() if anew else _ago(held or buried.get(slot, key), limit)
-        if held:
+        table, tombstones = self.table, self._tombstones
+        current = table.stamp_of(key)
+        stamp = table.next_stamp() if anew else _backdate(current or tombstones.get(slot, key), limit)
+        if current:
             table.retime(key, table.deadline(key) or 0, stamp)
         else:
-            buried.bury(slot, key, stamp, evicted=key in buried.evicted)
+            tombstones.bury(slot, key, stamp, evicted=key in tombstones.evicted)
         if anew and self.dirty is not None:
             self.dirty[key] = 0
 
 
-def _ago(stamp: int, limit: int) -> int:
-    """Return a stamp that is above a limit as one of long ago."""
+def _backdate(stamp: int, limit: int) -> int:
+    """Backdate a stamp until it is at or below ``limit``."""
     while stamp > limit:
-        stamp = max(1, stamp - _AGO)
+        stamp = max(1, stamp - _BACKDATE_STEP)
     return stamp

@@ -1,7 +1,7 @@
-"""Which key goes first when memory is full: policies that score a small sample.
+"""Eviction policies that score a small sample of keys.
 
-A policy is pure: it is shown one `Candidate` at a time and answers with a number; of the sample the highest goes. So a step costs
-the same at any number of keys. `hypercache.interfaces.IEvictionPolicy` is what a plug-in provides.
+A policy is a pure function from one `Candidate` to a score. The sampled key with the highest score is evicted, so the cost of an
+eviction is independent of the number of keys. Plug-ins provide `hypercache.interfaces.IEvictionPolicy`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Candidate(msgspec.Struct, frozen=True, gc=False):
 
 
 class EvictionPolicy(Protocol):
-    """What the store needs of a policy."""
+    """The policy interface that the store uses."""
 
     @property
     def name(self) -> str:
@@ -44,26 +44,26 @@ class EvictionPolicy(Protocol):
 
     @property
     def evicts(self) -> bool:
-        """False for the policy under which writes are refused instead."""
+        """False if writes are refused instead of evicting."""
         ...
 
     @property
     def volatile_only(self) -> bool:
-        """True where only keys with a deadline may go."""
+        """True if only keys with a deadline may be evicted."""
         ...
 
     @property
     def counts_uses(self) -> bool:
-        """True where the store must keep frequencies."""
+        """True if the store must track access frequencies."""
         ...
 
     def score(self, candidate: Candidate) -> float:
-        """Return how much this key should go; of a sample the highest does."""
+        """Return the key's score. The highest score in a sample is evicted."""
         ...
 
 
 class NoEviction:
-    """``none``: nothing goes; a write that needs memory is refused."""
+    """``none``: never evicts. A write that needs memory is refused."""
 
     name: ClassVar[str] = "none"
     evicts: ClassVar[bool] = False
@@ -71,12 +71,12 @@ class NoEviction:
     counts_uses: ClassVar[bool] = False
 
     def score(self, candidate: Candidate) -> float:
-        """Return 0 for every key: none goes before another."""
+        """Return 0 for every key."""
         return 0.0
 
 
 class _Sampled:
-    """A policy over all keys or only those that expire."""
+    """Base of the policies that sample either all keys or only keys with a deadline."""
 
     evicts: ClassVar[bool] = True
     counts_uses: ClassVar[bool] = False
@@ -87,7 +87,7 @@ class _Sampled:
 
 
 class LeastRecentlyUsed(_Sampled):
-    """``lru``: the longest unused goes."""
+    """``lru``: evicts the least recently used key."""
 
     def score(self, candidate: Candidate) -> float:
         """Return the idle time."""
@@ -95,17 +95,17 @@ class LeastRecentlyUsed(_Sampled):
 
 
 class LeastFrequentlyUsed(_Sampled):
-    """``lfu``: the least often used goes."""
+    """``lfu``: evicts the least frequently used key."""
 
     counts_uses: ClassVar[bool] = True
 
     def score(self, candidate: Candidate) -> float:
-        """Return the counter's complement; among equals the longest unused goes."""
+        """Return the counter's complement, with idle time as the tie-breaker."""
         return 255 - candidate.frequency + min(candidate.idle_ticks, 0xFFFFFF) / 0x1000000
 
 
 class RandomChoice(_Sampled):
-    """``random``: any goes."""
+    """``random``: evicts a random key."""
 
     def score(self, candidate: Candidate) -> float:
         """Return the candidate's noise."""
@@ -113,7 +113,7 @@ class RandomChoice(_Sampled):
 
 
 class SoonestToExpire(_Sampled):
-    """``ttl``: the nearest to its deadline goes; keys without one never do."""
+    """``ttl``: evicts the key that expires soonest, and never a key without a deadline."""
 
     def score(self, candidate: Candidate) -> float:
         """Return the negated deadline."""
@@ -127,7 +127,7 @@ _VOLATILE_CODE: Final = 8
 
 
 def code_of(policy: EvictionPolicy) -> int:
-    """Return the number by which the compiled core knows a policy; 0 for one that it must ask for."""
+    """Return the compiled core's code for a policy, or 0 if the policy has to run in Python."""
     code = _CODES.get(type(policy), 0)
     return code | _VOLATILE_CODE if code and policy.volatile_only else code
 
@@ -142,7 +142,7 @@ REDIS_NAMES: Final[Mapping[str, str]] = {
     "volatile-lfu": "volatile-lfu",
     "volatile-random": "volatile-random",
 }
-"""Redis' ``maxmemory-policy`` values and ours."""
+"""Maps Redis' ``maxmemory-policy`` values to our policy names."""
 
 
 def built_in_policies() -> dict[str, EvictionPolicy]:

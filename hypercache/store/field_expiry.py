@@ -1,7 +1,7 @@
-"""Values that change in place, and by themselves: parts of them that expire.
+"""Per-field expiry, and copy-on-write for values that are modified in place.
 
-A part that has expired is removed by the primary of its slot, when a command looks at the value or in the background, and the other
-nodes are told so. Until they hear of it they look past it. So equal stamps mean equal values.
+The slot's primary removes an expired field, on access or in the background, and replicates the removal. Until it arrives, replicas
+only hide the field. Equal stamps therefore always mean equal values.
 """
 
 from __future__ import annotations
@@ -21,39 +21,39 @@ if TYPE_CHECKING:
     from hypercache.values.registry import Parts
 
 _STEP_COUNT: Final = 16
-"""Values that one step looks at."""
+"""Values checked per step."""
 
-_LOOKS_COUNT: Final = 2
-"""For each value that is new among those with parts that expire so many others are looked at: half of them at most are gone."""
+_STALE_CHECKS_COUNT: Final = 2
+"""Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
 
 class Parted(Corrected):
-    """Records whose values may have parts that expire; the base of `hypercache.store.Store`, which documents it."""
+    """Base class of `hypercache.store.Store` that adds field expiry."""
 
     __slots__ = ("_due", "_renewed")
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        # When each of these values has a part that expires, as the deadline of its key; None while there was none.
+        # Expiry index: each key's deadline here is that of its earliest field. Created on first use.
         self._due: Table | None = None
-        # By key, the values that were copied since the last frozen copy: they may change.
+        # Values copied since the last snapshot, by key. They are safe to modify in place.
         self._renewed: dict[bytes, Any] = {}
 
     @property
     def soonest(self) -> int:
-        """No deadline is earlier, of a key or a part of its value, Unix milliseconds."""
+        """Lower bound of all key and field deadlines, in Unix milliseconds."""
         return self.table.soonest if self._due is None else min(self.table.soonest, self._due.soonest)
 
     def beside_bytes(self) -> int:
-        """Return about what the store takes beside its records, in bytes."""
+        """Return the approximate memory used in addition to the records, in bytes."""
         return super().beside_bytes() + (0 if self._due is None else self._due.used_bytes)
 
     def release_one(self) -> bool:
-        """Free a little of what a flush or a drop took; False where there is nothing to do."""
+        """Free some memory of flushed or dropped records. Returns False if there is none left."""
         return super().release_one() or (self._due is not None and self._due.release(_STEP_COUNT))
 
     def current(self, key: bytes, value: Any) -> Any:
-        """Return a value that is held as it is now: without the parts that have expired; None where nothing is left."""
+        """Return a stored value without its expired fields, or None if no field remains."""
         parts = type_of(value).parts
         if parts is None or parts.soonest(value) > self.now_ms:
             return value
@@ -62,7 +62,7 @@ class Parted(Corrected):
         return self._expire_parts(key, self._lend(key, value), parts)
 
     def expire_parts(self, limit: int = _STEP_COUNT) -> int:
-        """Remove what has expired of some values whose primary this node is; return how many were looked at."""
+        """Remove expired fields from some values in this node's primary slots. Returns the number of values checked."""
         due = self._due
         if due is None or due.soonest > self.now_ms:
             return 0
@@ -80,14 +80,14 @@ class Parted(Corrected):
         return len(keys)
 
     def unwatch_parts(self, key: bytes) -> None:
-        """Hear that nothing of a key's value expires by itself any more."""
+        """Remove a key from the expiry index, because its value has no expiring fields any more."""
         if self._due is not None:
             self._due.delete(key)
 
-    # Inside
+    # Internals
 
     def _lend(self, key: bytes, value: Any) -> Any:
-        """Return a value, or what may be changed in its place."""
+        """Return the value for modification in place, or a copy if a snapshot shares it."""
         if not self.table.copies:
             if self._renewed:
                 self._renewed.clear()
@@ -98,7 +98,7 @@ class Parted(Corrected):
         return value
 
     def _watch_parts(self, key: bytes, value: Any) -> None:
-        """Take note of when a value that is no string, and was put there, has a part that expires."""
+        """Update the expiry index for a newly stored non-string value."""
         parts = type_of(value).parts
         due = self._due
         if parts is None:
@@ -107,13 +107,13 @@ class Parted(Corrected):
         if due is None:
             due = self._due = new_table(0, self._rng)
         if due.put(key, b"", parts.soonest(value), 0):
-            for other in due.sample(_LOOKS_COUNT):
+            for other in due.sample(_STALE_CHECKS_COUNT):
                 if self.table.deadline(other) is None and other != key:
                     due.delete(other)
 
     def _expire_parts(self, key: bytes, value: Any, parts: Parts) -> Any:
-        gone = parts.expire(value, self.now_ms)
-        self._revise(key, value, (parts.command, key, *gone))
+        expired = parts.expire(value, self.now_ms)
+        self._revise(key, value, (parts.command, key, *expired))
         if self._events is not None:
             self._events.happened(self, *parts.event, key)
             if not value:
@@ -121,10 +121,11 @@ class Parted(Corrected):
         return value or None
 
     def _revise(self, key: bytes, value: Any, by: Sequence[bytes]) -> None:
-        """Take back a value that has changed by itself.
+        """Store a value after some of its fields expired.
 
-        That is no write: it must not win over one that another node took meanwhile. So it is told under the stamp of the record
-        plus one (`hypercache.store.replica.REVISIONS_COUNT`). Where keys expire by a write of their primary alone, parts do, too.
+        Expiry is not a write and must not win over a concurrent write on another node, so it is replicated with the record's stamp
+        plus one (`hypercache.store.replica.REVISIONS_COUNT`). In stores whose keys expire only by a write of the primary, fields do
+        too.
         """
         table, dirty = self.table, self.dirty
         follows = table.stamp_of(key)
@@ -148,5 +149,5 @@ class Parted(Corrected):
             self.lapsed[key] = 0
 
     def _expire_some(self) -> tuple[int, int]:
-        looked = self.expire_parts()
-        return (looked, looked) if looked else super()._expire_some()
+        checked = self.expire_parts()
+        return (checked, checked) if checked else super()._expire_some()

@@ -1,8 +1,8 @@
-"""When a cached value has to be fetched again.
+"""Decides when to refresh a cached value.
 
-A value is *fresh* for its ttl, then *stale* for as long as it may be served while it is fetched again, then gone. A value that many
-ask for is fetched again a little before it is stale, by one of them at a random moment, so that they do not all miss it at once
-(XFetch: A. Vattani and others, "Optimal Probabilistic Cache Stampede Prevention", VLDB 2015).
+A value is *fresh* for its TTL, then *stale* while it may still be served during a refresh, and then expires. To prevent a cache
+stampede, one reader of a popular value refreshes it at a random moment shortly before it becomes stale (XFetch: A. Vattani et al.,
+"Optimal Probabilistic Cache Stampede Prevention", VLDB 2015).
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from math import log
 
 
 def is_refresh_due(age: float, ttl: float, delta: float, beta: float, draw: float) -> bool:
-    """Say whether whoever looks at a value now should have it fetched again.
+    """Return True if this read should trigger a refresh.
 
-    The chance grows as the end comes near, and earlier for what takes longer to fetch: it is ``exp((age - ttl) / (delta * beta))``.
+    The probability is ``exp((age - ttl) / (delta * beta))``. It rises towards the end of the TTL, and earlier for slow fetches.
 
     Args:
-        age: for how long the value has been here, in seconds.
-        ttl: for how long it is fresh, in seconds; 0 for ever.
-        delta: how long it took to fetch, in seconds.
-        beta: 1 is the best where nothing else is known; more is earlier; 0 never before the value is stale.
-        draw: a random number, 0 to 1 without 1.
+        age: time since the value was cached, in seconds.
+        ttl: how long it is fresh, in seconds; 0 for forever.
+        delta: how long the fetch took, in seconds.
+        beta: 1 is a good default. Higher values refresh earlier; 0 refreshes only stale values.
+        draw: a random number in [0, 1).
     """
     if not ttl:
         return False
-    # 1 - draw is never 0, which has no logarithm.
+    # 1 - draw is never 0, so the logarithm is defined.
     return age - delta * beta * log(1.0 - draw) >= ttl

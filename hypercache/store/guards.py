@@ -1,4 +1,4 @@
-"""Several guards of one store's replies, as one (`hypercache.resp.contracts.Guard`)."""
+"""Combines several reply guards of a store into one (`hypercache.resp.contracts.Guard`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class Guards:
-    """Holds replies until every one of several guards lets them go."""
+    """Holds replies until all guards have released them."""
 
     __slots__ = ("guards",)
 
@@ -17,36 +17,36 @@ class Guards:
         self.guards = tuple(guards)
 
     def hold(self, entries: Sequence[Any], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
-        """Hold replies; ``done`` is called when all have answered, with the error line of the first that had one."""
-        waiting = _Waiting(done)
+        """Hold replies. ``done`` is called once all guards have released them, with the first error, if any."""
+        countdown = _Countdown(done)
         for guard in self.guards:
-            waiting.count += 1
-            if not guard.hold(entries, requests, waiting.released):
-                waiting.count -= 1
-        waiting.count -= 1
-        return waiting.count > 0
+            countdown.count += 1
+            if not guard.hold(entries, requests, countdown.released):
+                countdown.count -= 1
+        countdown.count -= 1
+        return countdown.count > 0
 
 
-class _Waiting:
-    """How many guards have not answered, this one's maker included."""
+class _Countdown:
+    """Counts the guards that still hold the replies, plus one while `Guards.hold` is running."""
 
-    __slots__ = ("_done", "_fault", "count")
+    __slots__ = ("_done", "_error", "count")
 
     def __init__(self, done: Callable[[str | None], None]) -> None:
         self._done = done
-        self._fault: str | None = None
+        self._error: str | None = None
         self.count = 1
 
-    def released(self, fault: str | None) -> None:
-        if self._fault is None:
-            self._fault = fault
+    def released(self, error: str | None) -> None:
+        if self._error is None:
+            self._error = error
         self.count -= 1
         if not self.count:
-            self._done(self._fault)
+            self._done(self._error)
 
 
 def guarded_by(guards: Sequence[Any]) -> Any:
-    """Return one guard for several; None where there is none."""
+    """Return a single guard for the given guards, or None if there are none."""
     if len(guards) > 1:
         return Guards(guards)
     return guards[0] if guards else None

@@ -1,8 +1,8 @@
-"""What the records of a store have seen, where their stamps do not say it all.
+"""Version vector storage for records whose history is not implied by their stamp.
 
-A *vector* says by node up to which of its writes a record has seen; a write is known by its clock. A record that one node alone
-has written needs none: its stamp says which node, and when. So an entry is here only for keys that several nodes have written. It
-names the stamp of the record, or of the deletion, that it belongs to: one whose stamp is no longer its key's says nothing.
+A *vector* maps each node to the clock of its latest write that the record has seen. A record written by only one node needs none,
+since its stamp names the node and the clock. Entries therefore exist only for keys that several nodes have written. Each entry
+holds the stamp of its record or deletion, and is ignored once the key has a different stamp.
 """
 
 from __future__ import annotations
@@ -24,29 +24,30 @@ _ORIGIN_MASK: Final = (1 << _CLOCK_BITS) - 1
 _MS_SHIFT: Final = 80
 _SWEPT_SLOTS_COUNT: Final = 8
 _DROP_AFTER: Final = 2
-"""What is older than `Histories.ttl_ms` is told no more, and dropped at twice that: no node counts on what others have dropped."""
+"""History is no longer sent after `Histories.ttl_ms` and dropped after twice that, so no node relies on dropped history."""
 
-_NOTHING: Final[dict[bytes, bytes]] = {}
+_EMPTY: Final[dict[bytes, bytes]] = {}
 
 
 class _History(NamedTuple):
-    """What one record has seen; held as bytes, which take a fifth of the memory."""
+    """The version vector of one record. It is stored packed, in a fifth of the memory."""
 
-    stamp: int  # the record's
-    since_ms: int  # since when it names the writes of others that it names, Unix milliseconds
-    vector: dict[int, int]  # by node id, the clock of its last write that was seen, the record's own among them
+    stamp: int  # the record's stamp
+    since_ms: int  # when it last gained a write of another node, Unix milliseconds
+    vector: dict[int, int]  # node id to the clock of its last write seen, including the record's own
 
     def packed(self) -> bytes:
-        """Return stamp, time and pairs as u64, big endian."""
+        """Pack the stamp, the time and the vector's pairs as big-endian u64 values."""
         numbers = [self.stamp >> _CLOCK_BITS, self.stamp & _ORIGIN_MASK, self.since_ms]
         for pair in self.vector.items():
             numbers += pair
         return struct.pack(f">{len(numbers)}Q", *numbers)
 
     def core(self) -> dict[int, int] | None:
-        """Return what is left when all replicas have what it names: the record's own write; None where its stamp says that.
+        """Return the vector pruned to the record's own write, or None if the stamp implies that.
 
-        What was made of several writes has none of its own; the latest of them stands for it.
+        This suffices once all replicas have the other writes. A merged version has no write of its own and is represented by its
+        latest one.
         """
         if self.vector.get(self.stamp & _ORIGIN_MASK) == self.stamp >> _CLOCK_BITS:
             return None
@@ -64,7 +65,7 @@ def _stamp_in(data: bytes) -> int:
 
 
 class FrozenVectors:
-    """The vectors of a store as of one moment."""
+    """Snapshot of a store's version vectors."""
 
     __slots__ = ("_slots",)
 
@@ -72,24 +73,23 @@ class FrozenVectors:
         self._slots = slots
 
     def seen_by(self, key: bytes, stamp: int) -> dict[int, int] | None:
-        """Return what the record of a key has seen; None where its stamp says it all."""
-        data = self._slots.get(slot_of(key), _NOTHING).get(key)
+        """Return the record's version vector, or None if its stamp implies it."""
+        data = self._slots.get(slot_of(key), _EMPTY).get(key)
         return _unpacked(data).vector if data is not None and _stamp_in(data) == stamp else None
 
 
 class Histories:
-    """The vectors of a store, by slot and key."""
+    """The version vectors of a store, by slot and key."""
 
     __slots__ = ("_shared", "_slots", "_unswept", "ttl_ms", "used_bytes")
 
     def __init__(self, ttl_ms: int) -> None:
-        # For how long a record names the writes of other nodes that it has seen, in milliseconds: as long as deletions are
-        # remembered. Whoever was away for longer brings nothing back (consistency.md, rule 11). So nodes that are members no more
-        # leave the vectors, whether a key is written or not.
+        # How long a vector lists other nodes' writes; equal to the tombstone TTL. A node that was offline for longer brings no data
+        # back (consistency.md, rule 11). Former members thus disappear from the vectors even if a key is never written again.
         self.ttl_ms = ttl_ms
-        self.used_bytes = 0  # about what they take of memory
+        self.used_bytes = 0  # approximate memory use
         self._slots: dict[int, dict[bytes, bytes]] = {}
-        # The slots that a frozen copy holds too: copied before they change.
+        # Slots shared with a snapshot. They are copied on write.
         self._shared: set[int] = set()
         self._unswept: list[int] = []
 
@@ -97,18 +97,18 @@ class Histories:
         return sum(map(len, self._slots.values()))
 
     def get(self, slot: int, key: bytes, stamp: int, now_ms: int) -> dict[int, int] | None:
-        """Return what the record of a key has seen; None where its stamp says it all."""
-        data = self._slots.get(slot, _NOTHING).get(key)
+        """Return the record's version vector, or None if its stamp implies it."""
+        data = self._slots.get(slot, _EMPTY).get(key)
         if data is None or _stamp_in(data) != stamp:
             return None
         history = _unpacked(data)
         return history.core() if history.since_ms < now_ms - self.ttl_ms else history.vector
 
     def succeed(self, slot: int, key: bytes, held: int, stamp: int, now_ms: int) -> None:
-        """Record what a write has seen: what it replaces, a record or deletion stamped ``held`` (0 for none), and its vector."""
+        """Record the vector of a write that replaces the record or deletion with stamp ``held`` (0 for none)."""
         before = held & _ORIGIN_MASK
         origin = stamp & _ORIGIN_MASK
-        histories = self._slots.get(slot, _NOTHING)
+        histories = self._slots.get(slot, _EMPTY)
         data = histories.get(key)
         if data is None:
             if not held or before == origin:
@@ -117,7 +117,7 @@ class Histories:
             mark = stamp.to_bytes(16, "big")
             is_own = data[-16:-8] == mark[8:] and data[:16] == held.to_bytes(16, "big")
             if is_own and int.from_bytes(data[16:24], "big") >= now_ms - _DROP_AFTER * self.ttl_ms:
-                # One write after the other of the same node: of what is held its own clock changes alone, which stands last.
+                # Consecutive writes of one node: only that node's clock changes, and it is the last packed field.
                 histories[key] = mark + data[16:-8] + mark[:8]
                 return
         seen = self.get(slot, key, held, now_ms) if held else {}
@@ -128,9 +128,9 @@ class Histories:
         self.note(slot, key, stamp, vector, now_ms)
 
     def note(self, slot: int, key: bytes, stamp: int, vector: Mapping[int, int], now_ms: int) -> None:
-        """Record what a key's record, or deletion, has seen. ``vector`` maps node ids to the clocks of their last writes seen."""
+        """Store the version vector of a key's record or deletion."""
         origin = stamp & _ORIGIN_MASK
-        data = self._slots.get(slot, _NOTHING).get(key)
+        data = self._slots.get(slot, _EMPTY).get(key)
         if len(vector) == 1 and vector.get(origin) == stamp >> _CLOCK_BITS:
             self._put(slot, key, data, None)
             return
@@ -141,50 +141,50 @@ class Histories:
                 since_ms = before.since_ms
         if len(vector) > VECTOR_NODES_MAX_COUNT:
             vector = dict(sorted(vector.items(), key=itemgetter(1))[-VECTOR_NODES_MAX_COUNT:])
-        self._put(slot, key, data, self._kept(_History(stamp, since_ms, dict(vector)), now_ms))
+        self._put(slot, key, data, self._pruned(_History(stamp, since_ms, dict(vector)), now_ms))
 
     def freeze(self) -> FrozenVectors:
-        """Return the vectors as of now; what changes later does not change them."""
+        """Return a snapshot of the vectors."""
         self._shared = set(self._slots)
         return FrozenVectors(self._slots.copy())
 
     def settle(self, slot: int, stamp: int) -> None:
-        """Hear that all replicas of a slot hold the same up to ``stamp``: what these writes have seen is nowhere any more.
+        """Drop the vectors that are unnecessary now that all replicas of the slot agree up to ``stamp``.
 
-        What has come since keeps its vector, however old its stamp is: some replicas may not have it. So does what was made of
-        several writes: others compare it with theirs as a whole.
+        A record that arrived since keeps its vector even if its stamp is older, because some replicas may lack it. So does a merged
+        version, because other nodes compare its full vector.
         """
         until_ms = stamp >> _MS_SHIFT
-        for key, data in list(self._slots.get(slot, _NOTHING).items()):
+        for key, data in list(self._slots.get(slot, _EMPTY).items()):
             if _stamp_in(data) <= stamp:
                 history = _unpacked(data)
                 if history.since_ms <= until_ms and history.core() is None:
                     self._put(slot, key, data, None)
 
     def drop_slot(self, slot: int) -> None:
-        """Forget those of a slot."""
-        for key, data in list(self._slots.get(slot, _NOTHING).items()):
+        """Drop the vectors of a slot."""
+        for key, data in list(self._slots.get(slot, _EMPTY).items()):
             self._put(slot, key, data, None)
 
     def clear(self) -> None:
-        """Forget all."""
+        """Drop all vectors."""
         self._slots = {}
         self._shared = set()
         self.used_bytes = 0
 
     def sweep(self, stamp_of: Callable[[int, bytes], int], now_ms: int) -> None:
-        """Drop obsolete vectors of a few slots, others each time. ``stamp_of`` returns the stamp of a key or its deletion, or 0."""
+        """Drop obsolete vectors in the next few slots. ``stamp_of`` returns the stamp of a key or its deletion, or 0."""
         if not self._unswept:
             self._unswept = list(self._slots)
         for slot in self._unswept[-_SWEPT_SLOTS_COUNT:]:
-            for key, data in list(self._slots.get(slot, _NOTHING).items()):
-                kept = self._kept(_unpacked(data), now_ms) if stamp_of(slot, key) == _stamp_in(data) else None
-                if kept != data:
-                    self._put(slot, key, data, kept)
+            for key, data in list(self._slots.get(slot, _EMPTY).items()):
+                pruned = self._pruned(_unpacked(data), now_ms) if stamp_of(slot, key) == _stamp_in(data) else None
+                if pruned != data:
+                    self._put(slot, key, data, pruned)
         del self._unswept[-_SWEPT_SLOTS_COUNT:]
 
-    def _kept(self, history: _History, now_ms: int) -> bytes | None:
-        """Return what is held of a history; None for nothing."""
+    def _pruned(self, history: _History, now_ms: int) -> bytes | None:
+        """Return the packed history after pruning by age, or None if nothing needs to be stored."""
         if history.since_ms < now_ms - _DROP_AFTER * self.ttl_ms:
             core = history.core()
             if core is None:
@@ -195,22 +195,22 @@ class Histories:
     def _put(self, slot: int, key: bytes, before: bytes | None, data: bytes | None) -> None:
         if before is None and data is None:
             return
-        held = self._slots.get(slot)
-        if held is None:
-            held = self._slots[slot] = {}
+        entries = self._slots.get(slot)
+        if entries is None:
+            entries = self._slots[slot] = {}
         else:
-            self.used_bytes -= getsizeof(held)
+            self.used_bytes -= getsizeof(entries)
             if slot in self._shared:
                 self._shared.remove(slot)
-                held = self._slots[slot] = held.copy()
+                entries = self._slots[slot] = entries.copy()
         if before is not None:
             self.used_bytes -= bytes_cost(len(key)) + bytes_cost(len(before))
         if data is not None:
-            held[key] = data
+            entries[key] = data
             self.used_bytes += bytes_cost(len(key)) + bytes_cost(len(data))
         else:
-            del held[key]
-            if not held:
+            del entries[key]
+            if not entries:
                 del self._slots[slot]
                 return
-        self.used_bytes += getsizeof(held)
+        self.used_bytes += getsizeof(entries)

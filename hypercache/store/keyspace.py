@@ -1,4 +1,4 @@
-"""The named stores of a node, and the memory that they share."""
+"""The named stores of a node and their shared memory limit."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ if TYPE_CHECKING:
 DEFAULT_STORE: Final = "default"
 
 _NODE: Final = ""
-_LEAST_RECORD_BYTES: Final = 32
+_MIN_RECORD_BYTES: Final = 32
 _RELEASE_STEPS: Final = 16
-"""Freeing a flushed shard of a large store takes as long as so many evictions."""
+"""Freeing one flushed shard of a large store takes about as long as this many evictions."""
 
 _OWN_SHARE: Final = 16
 
 
 def store_name(index: int) -> str:
-    """Return the name of the store that ``SELECT index`` means."""
+    """Return the name of the store that ``SELECT index`` selects."""
     return f"db{index}" if index else DEFAULT_STORE
 
 
 class Keyspace:
-    """All stores of a node. Each store remembers ``tombstones_max`` deleted keys, for ``tombstone_ttl_ms``."""
+    """All stores of a node. Each store keeps up to ``tombstones_max`` tombstones for ``tombstone_ttl_ms``."""
 
     def __init__(
         self,
@@ -51,18 +51,18 @@ class Keyspace:
         tombstones_max: int = TOMBSTONES_MAX_COUNT,
         tombstone_ttl_ms: int = 24 * 3600 * 1000,
     ) -> None:
-        self.stores: dict[str, Store] = {}  # by name; those that this node keeps by itself
-        # By name, the stores that a log changes (`Store.log`): they have their own time, and nothing of them goes unasked.
+        self.stores: dict[str, Store] = {}  # local stores (not driven by a Raft log), by name
+        # Stores driven by a Raft log (`Store.log`), by name. They have their own time, and never expire or evict keys on their own.
         self.logged: Mapping[str, Store] = {}
-        self.aside: dict[str, Store] = {}  # by name, those that were found on the disk, and that nobody has defined since
-        self.databases = databases  # how many numbers SELECT knows
+        self.aside: dict[str, Store] = {}  # stores loaded from disk that have not been defined since, by name
+        self.databases = databases  # number of databases available to SELECT
         self.memory = new_memory()
-        self.maxmemory = maxmemory  # the bound of all stores together, in bytes; 0 for none
-        self.expires_unasked = True  # whether keys expire before somebody looks at them
+        self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
+        self.expires_unasked = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
-        self.peak_bytes = 0  # the highest use of memory seen when asked
+        self.peak_bytes = 0  # highest memory use that `used_bytes` has measured
         self._origin = origin
         self._rng = rng
         self._policy = policy
@@ -70,31 +70,31 @@ class Keyspace:
         self._tombstones_max = tombstones_max
         self._tombstone_ttl_ms = tombstone_ttl_ms
         self._before_flush: Callable[[Store], None] | None = None
-        self._notes_received = self._notes_lapsed = False
+        self._journals_received = self._journals_invalidated = False
         self._owned_of: Callable[[Store], bytes | bytearray | None] | None = None
         self._alone = False
-        # Stores that keep their policy whatever that of the others is.
+        # Stores with their own eviction policy, which changes of the default do not affect.
         self._own_policy: set[str] = set()
-        # The latest stamp under which all stores were emptied while some were aside.
-        self._emptied = 0
+        # Stamp of the latest flush of all stores while some were still undefined.
+        self._undefined_floor = 0
         self._first = 0
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
-        # While a bound is over: the least that was used since, above which writes do not bring it. By store; `_NODE` for all.
+        # While a limit is exceeded: the lowest usage since then, which writes may not exceed. Keyed by store name, or `_NODE`.
         self._ceilings: dict[str, int] = {}
-        # What answers while the stores are filled from the disk; None when they are not.
-        self._filling: Any = None
+        # The `Store.log` that replies to clients while the stores are loading from disk; None otherwise.
+        self._loading: Any = None
         self._events: Events | None = None
         self._guards_of: list[Callable[[Store], Any]] = []
         self.by_name(DEFAULT_STORE, create=True)
 
     def by_name(self, name: str, *, create: bool = False) -> Store | None:
-        """Return a store that no log changes. ``create`` makes it if there are not too many and no logged one has the name."""
+        """Return a local store. ``create`` creates it, unless there are too many stores or a Raft store has the name."""
         store = self.stores.get(name)
         if store is None and create and len(self.stores) < STORES_MAX_COUNT and name not in self.logged:
-            store = self.stores[name] = self._make(name)
+            store = self.stores[name] = self._create(name)
         return store
 
-    def _make(self, name: str) -> Store:
+    def _create(self, name: str) -> Store:
         store = Store(
             name,
             origin=self._origin,
@@ -108,16 +108,16 @@ class Keyspace:
         store.alone = self._alone
         if self._owned_of is not None:
             store.owned = self._owned_of(store)
-        store.log = self._filling
+        store.log = self._loading
         store.events = self._events
-        if self._filling is None:
+        if self._loading is None:
             store.advance(self.now_ms)
         self._start_journal(store)
         self._guard(store)
         return store
 
     def named(self, name: str) -> Store | None:
-        """Return a store of any kind by its name, None where there is none."""
+        """Return a store of any level by name, or None."""
         store = self.stores.get(name)
         if store is None:
             return self.logged.get(name)
@@ -136,13 +136,13 @@ class Keyspace:
         arbiter: Any = None,
         created: int = 0,
     ) -> bool:
-        """Define a store, or update the definition of one that exists.
+        """Define a store or update its definition. Returns False if there are too many stores.
 
-        Data that was found on the disk is its content, unless it is of another store with this name. 0 means for ``maxmemory`` no
-        bound but the node's, for ``ttl_ms`` for ever, and for ``replicas`` the node's setting. Records at or under the stamp
-        ``floor`` belong to an earlier store of the name (consistency.md, rule 11). With level `quorum` only the primary expires
-        keys, by a write (rule 9). ``arbiter`` resolves concurrent writes; None lets the later stamp win. ``created`` is the entry
-        of the control plane that made the store. Returns False if there are too many stores.
+        Data loaded from disk becomes its content, unless it belongs to another store of the same name. 0 means only the node's
+        limit for ``maxmemory``, no expiry for ``ttl_ms``, and the node's setting for ``replicas``. Records at or below the stamp
+        ``floor`` belong to an earlier store of this name (consistency.md, rule 11). At level `quorum` only the primary expires
+        keys, by a write (rule 9). ``arbiter`` resolves concurrent writes; with None the later stamp wins. ``created`` is the index
+        of the control plane entry that created the store.
         """
         found = self.aside.get(name)
         if found is not None and found.created <= created:
@@ -150,12 +150,12 @@ class Keyspace:
             if found.created not in (0, created):
                 found.discard_all()
             if level != QUORUM:
-                floor = max(floor, self._emptied)
+                floor = max(floor, self._undefined_floor)
             self.stores[name] = found
         store = self.by_name(name, create=True)
         if store is None:
             return False
-        store.log = self._filling
+        store.log = self._loading
         store.created = created
         store.apply_flush(floor)
         self._own_policy.add(name)
@@ -169,11 +169,11 @@ class Keyspace:
         return True
 
     def drop(self, name: str, log: Any, *, created: int = 0) -> None:
-        """Empty a store and hide it. Clients that still have it selected are answered by ``log``.
+        """Empty a store and hide it. ``log`` replies to clients that still have it selected.
 
-        An empty shell stays, since some members may still send data for it. Disk data of a later store with this name stays as it
-        is: after each start the control plane's log replays all of them. ``created`` is the entry of the control plane that had
-        made the store.
+        The empty store object remains, since some members may still send data for it. Disk data of a later store with this name is
+        preserved, because the control plane's log replays every create and drop after each start. ``created`` is the index of the
+        entry that created the store.
         """
         found = self.aside.get(name)
         if found is not None and (found.created <= created or not created):
@@ -185,36 +185,36 @@ class Keyspace:
             self._ceilings.pop(name, None)
 
     def begin_filling(self, log: Any) -> None:
-        """Stop the stores' time while they are filled from the disk, so that nothing expires. ``log`` answers clients meanwhile."""
-        self._filling = log
+        """Stop the stores' time while they load from disk, so that nothing expires. ``log`` replies to clients meanwhile."""
+        self._loading = log
         for store in self.stores.values():
             store.log = log
             store.now_ms = 0
 
     def fill(self, name: str) -> Store | None:
-        """Return the store for saved records of a name, None if there are too many. Without a SELECT number it is kept aside."""
+        """Return the store to load saved records into, or None if there are too many. Unless numbered, it goes into `aside`."""
         store = self.stores.get(name, self.aside.get(name))
         if store is None and len(self.stores) + len(self.aside) < STORES_MAX_COUNT:
-            store = self._make(name)
+            store = self._create(name)
             (self.stores if self.index_of(store) >= 0 else self.aside)[name] = store
         return store
 
     def end_filling(self) -> None:
-        """Let time go on; what has expired by now is gone."""
-        log, self._filling = self._filling, None
+        """Finish loading and resume the stores' time, so that overdue keys expire."""
+        log, self._loading = self._loading, None
         for store in self.kept():
             if store.log is log:
                 store.log = None
             store.advance(self.now_ms)
 
     def by_index(self, index: int) -> Store | None:
-        """Return the store that ``SELECT index`` means, None where the number is out of range."""
+        """Return the store that ``SELECT index`` selects, or None if the index is out of range."""
         if not 0 <= index < self.databases:
             return None
         return self.by_name(store_name(index), create=True)
 
     def index_of(self, store: Store) -> int:
-        """Return the number under which SELECT knows a store, -1 where it has none."""
+        """Return the store's SELECT index, or -1 if it has none."""
         if store.name == DEFAULT_STORE:
             return 0
         digits = store.name.removeprefix("db")
@@ -222,7 +222,7 @@ class Keyspace:
 
     @property
     def events(self) -> Events | None:
-        """Who hears what happens to keys, in stores to come, too; None for nobody."""
+        """The keyspace event listener of all current and future stores, or None."""
         return self._events
 
     @events.setter
@@ -232,23 +232,23 @@ class Keyspace:
             store.events = events
 
     def all_stores(self) -> list[Store]:
-        """Return the stores that clients can have, those of a log too."""
+        """Return the stores that clients can select, including Raft stores."""
         return [*self.stores.values(), *self.logged.values()]
 
     def kept(self) -> list[Store]:
-        """Return the stores that this node keeps by itself, those aside too: what holds for one store holds for all of these."""
+        """Return all local stores, including those in `aside`. Node-wide settings apply to all of them."""
         return [*self.stores.values(), *self.aside.values()]
 
     def empty_aside(self, stamp: int = 0) -> None:
-        """Empty the stores aside up to ``stamp`` (0 for everything), unless they turn out to be of level `quorum`."""
+        """Flush the undefined stores up to ``stamp`` (0 for everything) once they are defined, unless their level is `quorum`."""
         for store in self.aside.values():
-            self._emptied = max(self._emptied, stamp or store.next_stamp())
+            self._undefined_floor = max(self._undefined_floor, stamp or store.next_stamp())
 
     def start_journals(self, before_flush: Callable[[Store], None], *, received: bool = False, lapsed: bool = False) -> None:
-        """Have all stores, future ones too, journal changes, also ``received`` or ``lapsed`` keys, and announce their flushes."""
+        """Make all current and future stores journal changes (optionally ``received`` and ``lapsed`` keys) and announce flushes."""
         self._before_flush = before_flush
-        self._notes_received = received
-        self._notes_lapsed = lapsed
+        self._journals_received = received
+        self._journals_invalidated = lapsed
         for store in self.kept():
             self._start_journal(store)
         for store in self.logged.values():
@@ -256,9 +256,9 @@ class Keyspace:
                 store.lapsed = {} if lapsed else None
 
     def stop_journals(self) -> None:
-        """Have no store note anything any more: nobody reads it."""
+        """Turn off journaling in all stores."""
         self._before_flush = None
-        self._notes_received = self._notes_lapsed = False
+        self._journals_received = self._journals_invalidated = False
         for store in [*self.kept(), *self.logged.values()]:
             store.dirty = store.received = store.lapsed = None
             store.before_flush = None
@@ -267,18 +267,18 @@ class Keyspace:
         if self._before_flush is not None and store.dirty is None:
             store.dirty = {}
             store.before_flush = self._before_flush
-        if self._notes_received and store.received is None:
+        if self._journals_received and store.received is None:
             store.received = {}
-        if not self._notes_lapsed or store.lapsed is None:
-            store.lapsed = {} if self._notes_lapsed else None
+        if not self._journals_invalidated or store.lapsed is None:
+            store.lapsed = {} if self._journals_invalidated else None
 
     def guard_stores(self, guard_of: Callable[[Store], Any]) -> None:
-        """Have replies of all stores, future ones too, wait for the guard that ``guard_of`` returns, if any (`Store.guard`)."""
+        """Make replies of all current and future stores wait for the guard that ``guard_of`` returns, if any (`Store.guard`)."""
         self._guards_of.append(guard_of)
         self.guard_again()
 
     def guard_again(self) -> None:
-        """Ask anew which guards the stores need: something that decides about that has changed."""
+        """Recompute the guards of all stores after a change that affects them."""
         for store in self.kept():
             self._guard(store)
 
@@ -287,14 +287,14 @@ class Keyspace:
         store.guard = guarded_by([guard for guard in guards if guard is not None])
 
     def own_slots(self, owned_of: Callable[[Store], bytes | bytearray | None]) -> None:
-        """Tell all stores, future ones too, which slots are this node's (`Store.owned`). Call it again when the ring changes."""
+        """Set the primary slots (`Store.owned`) of all current and future stores. Call it again when the ring changes."""
         self._owned_of = owned_of
         for store in self.kept():
             store.owned = owned_of(store)
 
     @property
     def alone(self) -> bool:
-        """Whether no other node holds, or ever held, any of this: then nothing needs to be remembered of deleted keys."""
+        """Whether no other node holds or ever held this data. No tombstones are needed then."""
         return self._alone
 
     @alone.setter
@@ -304,17 +304,17 @@ class Keyspace:
             store.alone = alone
 
     def advance(self, now_ms: int) -> None:
-        """Set the time of what follows, Unix milliseconds."""
+        """Set the current time, in Unix milliseconds."""
         self.before_advance()
         self.now_ms = now_ms
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
-        if self._filling is None:
+        if self._loading is None:
             for store in self.kept() if self.aside else self.stores.values():
                 store.table.advance(now_ms)
 
     @property
     def policy(self) -> EvictionPolicy:
-        """The eviction policy of every store that was not made with one."""
+        """The default eviction policy, for stores without their own."""
         return self._policy
 
     @policy.setter
@@ -326,7 +326,7 @@ class Keyspace:
 
     @property
     def samples(self) -> int:
-        """How many keys an eviction looks at."""
+        """Number of keys sampled per eviction."""
         return self._samples
 
     @samples.setter
@@ -337,7 +337,7 @@ class Keyspace:
 
     @property
     def maxmemory(self) -> int:
-        """The bound of all stores together, in bytes; 0 for none."""
+        """Memory limit for all stores together, in bytes; 0 for none."""
         return self._maxmemory
 
     @maxmemory.setter
@@ -348,11 +348,11 @@ class Keyspace:
 
     @property
     def _fits_nothing(self) -> bool:
-        """Whether no record at all is within the bound: then there is no room while there is none, either."""
-        return 0 < self._maxmemory < _LEAST_RECORD_BYTES
+        """Whether the limit is too small for any record. Writes are then refused even if the stores are empty."""
+        return 0 < self._maxmemory < _MIN_RECORD_BYTES
 
     def used_bytes(self) -> int:
-        """Return about what all stores take of memory, in bytes."""
+        """Return the approximate memory use of all stores, in bytes."""
         used = 0
         for store in self.kept():
             used += store.used_bytes()
@@ -365,62 +365,62 @@ class Keyspace:
         return used
 
     def keep_expired(self, *, kept: bool) -> None:
-        """Say whether keys that expire by this node's clock stay for now, though nobody finds them."""
+        """Pause or resume the removal of keys that expire by this node's clock. They remain invisible either way."""
         for store in self.stores.values():
             store.keeps_expired = kept and store.expires_alone
 
     def make_room(self, store: Store) -> bool:
-        """Evict until the store's own bound and the node's hold.
+        """Evict until both the store's and the node's memory limit are met.
 
-        After a bound was lowered, a limited number of keys goes in each millisecond, so that the node goes on. Then each write
-        evicts no more than it adds, as in Redis, and `tend` does the rest. Returns False if a bound is exceeded and nothing may be
-        evicted.
+        After a limit was lowered, only a limited number of keys is evicted per millisecond, so that the node stays responsive.
+        Beyond that, each write evicts only as much as it adds, as in Redis, and `tend` does the rest. Returns False if a limit is
+        exceeded and nothing can be evicted.
         """
         if store.maxmemory:
             if store.log is not None:
-                # What may go goes by the log, with the writes that need the room.
+                # A Raft store evicts through its log, together with the writes that need the memory.
                 if store.used_bytes() > store.maxmemory and not store.has_victims:
                     return False
-            elif not self._hold(store.name, store, lambda: self._evict(store)):
+            elif not self._enforce_limit(store.name, store, lambda: self._evict(store)):
                 return False
-        return not self.maxmemory or (self._hold(_NODE, self, self._evict_from_any) and not self._fits_nothing)
+        return not self.maxmemory or (self._enforce_limit(_NODE, self, self._evict_from_any) and not self._fits_nothing)
 
     def has_room_for_copy(self, store: Store) -> bool:
-        """Make room for a copy of what another node is the primary of; False where that node is to evict (consistency.md, rule 10).
+        """Free memory for a replica record. Returns False if its primary has to evict instead (consistency.md, rule 10).
 
-        This node's own records go for it only while they have their share (`Store.has_own_share`). Where they have not, copies
-        leave a little memory free for them.
+        This node evicts its primary records for replica records only while they have their minimum share (`Store.has_own_share`).
+        Otherwise replica records must leave some memory free for them.
         """
-        for whose in (store, self):
-            bound = whose.maxmemory
-            if bound and whose.used_bytes() > bound - bound // _OWN_SHARE and not store.has_own_share():
+        for owner in (store, self):
+            limit = owner.maxmemory
+            if limit and owner.used_bytes() > limit - limit // _OWN_SHARE and not store.has_own_share():
                 return store.shed_tombstones()
         return self.make_room(store)
 
     def has_much_room(self, store: Store, size: int) -> bool:
-        """Say whether copies of so many bytes have room, without a look at each (`has_room_for_copy`)."""
+        """Return True if ``size`` bytes of replica records fit without calling `has_room_for_copy` for each."""
         return not (store.maxmemory or self.maxmemory) or all(
-            not whose.maxmemory or whose.used_bytes() + size <= whose.maxmemory - whose.maxmemory // _OWN_SHARE
-            for whose in (store, self)
+            not owner.maxmemory or owner.used_bytes() + size <= owner.maxmemory - owner.maxmemory // _OWN_SHARE
+            for owner in (store, self)
         )
 
     def has_room(self, store: Store) -> bool:
-        """Make room for a write of a client; False where there is none.
+        """Free memory for a client's write. Returns False if that is not possible.
 
-        Copies of other nodes' records may fill all of memory, and only those nodes evict them. So where the storage tier has what
-        is evicted, a node's own slots have a small share of memory that copies never get.
+        Replica records can fill the whole memory, and only their primaries evict them. With a storage tier, a node's primary slots
+        therefore get a small extra allowance that replica records cannot use.
         """
         if self.make_room(store):
             return True
         if store.backing is None or not store.policy.evicts:
             return False
         return all(
-            not whose.maxmemory or whose.used_bytes() <= whose.maxmemory + whose.maxmemory // _OWN_SHARE for whose in (store, self)
+            not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _OWN_SHARE for owner in (store, self)
         )
 
     def tend(self, out_of_time: Callable[[], bool]) -> None:
-        """Do a bounded share of the background work of every store, another one first each time, and evict what is over a bound."""
-        if self._filling is not None:
+        """Do a time-limited slice of background work, starting with a different store each time, and evict down to the limits."""
+        if self._loading is not None:
             return
         for store in (*self.logged.values(), *self.aside.values()):
             while store.release_one():
@@ -439,19 +439,19 @@ class Keyspace:
         while self.maxmemory and self.used_bytes() > self.maxmemory and self._evict_from_any() and not out_of_time():
             pass
 
-    def _hold(self, name: str, whose: Keyspace | Store, evict: Callable[[], bool]) -> bool:
-        bound = whose.maxmemory
-        used = whose.used_bytes()
-        if used <= bound:
+    def _enforce_limit(self, name: str, owner: Keyspace | Store, evict: Callable[[], bool]) -> bool:
+        limit = owner.maxmemory
+        used = owner.used_bytes()
+        if used <= limit:
             self._ceilings.pop(name, None)
             return True
-        while used > bound:
+        while used > limit:
             if self._steps_left <= 0 and used <= self._ceilings.setdefault(name, used):
                 self._ceilings[name] = used
                 return True
             if not evict():
                 return False
-            used = whose.used_bytes()
+            used = owner.used_bytes()
         return True
 
     def _evict(self, store: Store) -> bool:
@@ -464,7 +464,7 @@ class Keyspace:
         return False
 
     def _evict_from_any(self) -> bool:
-        # The fullest store gives; where nothing of it may go (no key expires, say), any other.
+        # Evict from the largest store, or from the next if it has no evictable key (no key with a deadline, for example).
         stores: Iterable[Store] = self.stores.values()
         if len(self.stores) > 1:
             stores = sorted(stores, key=Store.used_bytes, reverse=True)

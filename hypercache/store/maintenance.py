@@ -1,6 +1,6 @@
-"""What a store does unasked: it expires, frees what a flush took, forgets tombstones, and evicts when memory is full.
+"""Store maintenance: active expiry, lazy freeing, tombstone collection and eviction.
 
-Every step is bounded, whatever the number of keys.
+Each step does a limited amount of work, independent of the number of keys.
 """
 
 from __future__ import annotations
@@ -22,52 +22,52 @@ if TYPE_CHECKING:
     from hypercache.store.tombstones import Tombstones
 
 _TOMBSTONES_SHARE: Final = 4
-"""A full store gives up its oldest tombstones while they take more than one in so many bytes: better than to refuse writes."""
+"""A full store drops its oldest tombstones while they use more than 1/N of its memory, rather than refusing writes."""
 
 _OWN_SHARE: Final = 4
-"""One in so many of a node's records is its own, at least: else copies would fill its memory, and it could take no writes."""
+"""At least 1/N of a node's records may be primary records. Otherwise replica records could fill its memory and block writes."""
 
-_ASKS_MIN_COUNT: Final = 16
-_ASKS_SHARE: Final = 64
-"""They are counted after as many questions as one in so many of all records: no more can have gone or come meanwhile."""
+_RECOUNT_MIN_CHECKS: Final = 16
+_RECOUNT_SHARE: Final = 64
+"""Primary records are recounted after (record count / N) checks, which limits how stale the count can be."""
 
-_KEPT_TRIES_COUNT: Final = 16
-"""So many samples are taken where of one nothing may go yet."""
+_SAMPLE_TRIES_COUNT: Final = 16
+"""Number of samples to try if sampled keys may be pinned or not yet in the storage tier."""
 
 _RUNNERS_UP: Final = 2
-"""Of a sample, kept for the next: with 5 samples that evicts as well as 10 do, at less cost."""
+"""Candidates carried over to the next sample. This makes 5 samples evict as well as 10, at lower cost."""
 
 _EXPIRY_SCAN_COUNT: Final = 4096
 _EXPIRY_YIELD: Final = 10
-"""A round of expiry goes on after `_EXPIRY_SCAN_COUNT` records while the deadline of one in so many has passed."""
+"""An expiry cycle continues past `_EXPIRY_SCAN_COUNT` records while at least 1/N of them were expired."""
 
 _EXPIRY_STEP_COUNT: Final = 256
 _RELEASE_STEP_COUNT: Final = 512
-"""Records that one step expires or frees."""
+"""Records expired or freed per step."""
 
 
 class Upkeep(Versioned):
-    """Records that are kept within bounds; the base of `hypercache.store.Store`, which documents it."""
+    """Base class of `hypercache.store.Store` that adds eviction and background maintenance."""
 
-    __slots__ = ("_asks_left", "_own_count", "_pinned", "_policy", "_runners_up")
+    __slots__ = ("_checks_left", "_own_count", "_pinned", "_policy", "_runners_up")
 
     evicted = held_by_table("evicted", "How many keys were evicted.")
     samples = held_by_table("samples", "How many keys an eviction looks at.")
 
     def __init__(
-        self, origin: int, rng: random.Random, buried: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None
+        self, origin: int, rng: random.Random, tombstones: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None
     ) -> None:
-        super().__init__(origin, rng, buried, memory)
+        super().__init__(origin, rng, tombstones, memory)
         self.samples = samples
-        # How many records the slots hold whose primary this node is, and when they are counted again.
-        self._own_count = self._asks_left = 0
-        # How many wait for each key to stay.
+        # Number of records in this node's primary slots, and checks left until the next recount.
+        self._own_count = self._checks_left = 0
+        # Pin count per key.
         self._pinned: dict[bytes, int] = {}
         self.policy = policy
 
     @property
     def policy(self) -> EvictionPolicy:
-        """The eviction policy; setting one that counts uses starts the counting."""
+        """The eviction policy. Setting an LFU policy starts frequency counting."""
         return self._policy
 
     @policy.setter
@@ -78,65 +78,65 @@ class Upkeep(Versioned):
         self.table.policy = code_of(policy)
 
     def used_bytes(self) -> int:
-        """Return about what the store takes of the process' memory, in bytes."""
+        """Return the store's approximate memory use, in bytes."""
         return self.table.used_bytes + self.beside_bytes()
 
     def beside_bytes(self) -> int:
-        """Return about what the store takes beside its records, in bytes."""
+        """Return the approximate memory used in addition to the records, in bytes."""
         return self._tombstones.used_bytes + (self._histories.used_bytes if self._histories is not None else 0)
 
     def evict_one(self) -> bool:
-        """Evict the key of a sample with the highest score, or drop an expired key, or some of too many tombstones.
+        """Evict the highest-scoring key of a sample, or drop an expired key or some excess tombstones.
 
-        Only keys of slots whose primary this node is are evicted (consistency.md, rule 10). Returns False if nothing may go.
+        Only keys in this node's primary slots are evicted (consistency.md, rule 10). Returns False if nothing can be evicted.
         """
         if self.shed_tombstones():
             return True
         policy = self._policy
         if not policy.evicts:
             return False
-        for _ in range(_KEPT_TRIES_COUNT if self._pinned or self._backing is not None else 1):
+        for _ in range(_SAMPLE_TRIES_COUNT if self._pinned or self._backing is not None else 1):
             sample = self._sample(self.samples, volatile_only=policy.volatile_only)
-            if self._evict_of(sample + [key for key in self._runners_up if self._may_go(key)]):
+            if self._evict_best(sample + [key for key in self._runners_up if self._is_evictable(key)]):
                 return True
         return self._backing is not None and self._tombstones.drop_some(self.dirty or (), evicted=True)
 
     def shed_tombstones(self) -> bool:
-        """Drop some tombstones where they take too much of the memory; False where they do not, or none may go."""
+        """Drop some tombstones if they use too much memory. Returns False if none were dropped."""
         return self._tombstones.used_bytes * _TOMBSTONES_SHARE > self.used_bytes() and self._tombstones.drop_some(self.dirty or ())
 
     def has_own_share(self) -> bool:
-        """Say whether the slots whose primary this node is hold their share of its records: then some may go for copies."""
+        """Return True if the primary slots hold their minimum share of the records, so some may be evicted for replica records."""
         owned = self.owned
         if owned is None:
             return True
-        self._asks_left -= 1
-        if self._asks_left <= 0:
+        self._checks_left -= 1
+        if self._checks_left <= 0:
             self._own_count = self.table.count_among(owned)
-            self._asks_left = max(_ASKS_MIN_COUNT, self.count // _ASKS_SHARE)
+            self._checks_left = max(_RECOUNT_MIN_CHECKS, self.count // _RECOUNT_SHARE)
         return self._own_count * _OWN_SHARE >= self.count
 
     def evict_among(self, slots: bytes, count: int) -> int:
-        """Evict up to ``count`` keys of the slots marked 1, since another node lacks room. Returns how many were evicted."""
+        """Evict up to ``count`` keys of the slots marked 1, because another node is out of memory. Returns the number evicted."""
         policy = self._policy
-        tries = count + _KEPT_TRIES_COUNT if policy.evicts else 0
+        tries = count + _SAMPLE_TRIES_COUNT if policy.evicts else 0
         evicted = 0
         while evicted < count and tries > 0:
             tries -= 1
             sample = self.table.sample(self.samples, policy.volatile_only, slots)
             if not sample:
                 break
-            evicted += self._evict_of(sample)
+            evicted += self._evict_best(sample)
         return evicted
 
     def pin(self, keys: Iterable[bytes]) -> None:
-        """Evict none of these keys until each was unpinned as often: commands are about to find them here."""
+        """Protect keys from eviction until a matching `unpin`, because pending commands need them."""
         pinned = self._pinned
         for key in keys:
             pinned[key] = pinned.get(key, 0) + 1
 
     def unpin(self, keys: Iterable[bytes]) -> None:
-        """Let these keys be evicted again."""
+        """Undo one `pin` of each key."""
         pinned = self._pinned
         for key in keys:
             left = pinned[key] - 1
@@ -147,48 +147,48 @@ class Upkeep(Versioned):
 
     @property
     def has_victims(self) -> bool:
-        """Whether the policy lets any key go."""
+        """Whether the policy can evict any key."""
         policy = self._policy
         return policy.evicts and bool(self.table.volatile if policy.volatile_only else self.table.count)
 
     def victims(self, count: int) -> list[bytes]:
-        """Return up to ``count`` keys that should go by the policy, without dropping any."""
+        """Return up to ``count`` keys that the policy would evict, without removing them."""
         policy = self._policy
         chosen: dict[bytes, None] = {}
         for _ in range(count if policy.evicts else 0):
-            drawn = self._sample(self.samples, volatile_only=policy.volatile_only)
-            if not drawn:
+            sampled = self._sample(self.samples, volatile_only=policy.volatile_only)
+            if not sampled:
                 break
-            sample = [key for key in drawn if key not in chosen]
+            sample = [key for key in sampled if key not in chosen]
             if sample:
                 chosen[max(sample, key=lambda key: policy.score(self._candidate(key)))] = None
         return list(chosen)
 
     def expire_due(self) -> None:
-        """Drop every key whose deadline has passed: from then on nothing shows that it was there."""
+        """Remove all expired keys now, so that they no longer appear in any count."""
         while self.soonest <= self.now_ms and self._expire_some()[0]:
             pass
 
     def due_keys(self, limit: int) -> list[bytes]:
-        """Return up to ``limit`` keys past their deadline in slots whose primary this node is.
+        """Return up to ``limit`` expired keys of this node's primary slots.
 
-        For stores whose keys expire by a write alone (`expires_alone`): the primary calls `delete_expired` with each.
+        For stores whose keys expire only by a write (see `expires_alone`). The primary calls `delete_expired` with each key.
         """
-        # What a flush left is looked at once it is brought back.
+        # Records that survive a lazy flush are checked once they are restored.
         return [] if self.table.settles else self.table.due(limit, self.owned)
 
     def delete_expired(self, key: bytes) -> bool:
-        """Delete a key whose deadline has passed, as a write; False where it has not, or this node is not the primary."""
+        """Delete an expired key as a write. Returns False if it has not expired or this node is not its primary."""
         deadline = self.table.deadline(key)
         return bool(deadline) and deadline <= self.now_ms and self._drop_expired(key)
 
     @property
     def settles(self) -> bool:
-        """Whether a flush has left records that are yet to be brought back; `release_one` does that, too."""
+        """Whether a lazy flush has surviving records still to restore. `release_one` restores them."""
         return self.table.settles
 
     def release_one(self) -> bool:
-        """Free a little of what a flush or a drop took; False where there is nothing to do."""
+        """Free some memory of flushed or dropped records. Returns False if there is none left."""
         return self.table.release(_RELEASE_STEP_COUNT)
 
     def release_all(self) -> None:
@@ -197,55 +197,55 @@ class Upkeep(Versioned):
             pass
 
     def tend(self, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
-        """Do background work until ``out_of_time()`` or all is done: free memory, expire, collect tombstones."""
+        """Free memory, collect tombstones and expire keys, until the work is done or ``out_of_time()`` returns True."""
         while self.release_one():
             if out_of_time():
                 return
         if self._tombstones.used_bytes and self.forgets:
             self._tombstones.collect(max(self.floor, (self.now_ms - self._tombstones.ttl_ms) << MS_SHIFT), out_of_time)
         if expires and self.soonest <= self.now_ms and self._expires_alone and not self.keeps_expired:
-            self._expire_round(out_of_time)
+            self._expire_cycle(out_of_time)
         if self._histories is not None:
             self._histories.sweep(self._stamp_of, self.now_ms)
 
-    # Inside
+    # Internals
 
     def _expire_some(self) -> tuple[int, int]:
-        """Drop some keys whose deadline has passed; return how many records were looked at, and how many went."""
-        heard = self._events is not None or self.table.lapsed is not None
-        named = heard or (self.dirty is not None and not self.alone)
-        looked, dropped, gone = self.table.expire(_EXPIRY_STEP_COUNT, named)
-        for key, stamp in gone or ():
+        """Remove some expired keys. Returns the numbers of records checked and removed."""
+        has_listener = self._events is not None or self.table.lapsed is not None
+        need_keys = has_listener or (self.dirty is not None and not self.alone)
+        checked, dropped, expired = self.table.expire(_EXPIRY_STEP_COUNT, need_keys)
+        for key, stamp in expired or ():
             self._remember_expired(key, stamp)
             self._tell_expired(key)
         self.expired += dropped
-        return looked, dropped
+        return checked, dropped
 
-    def _expire_round(self, out_of_time: Callable[[], bool]) -> None:
-        """Expire keys for as long as it is worth it."""
-        looked = dropped = 0
+    def _expire_cycle(self, out_of_time: Callable[[], bool]) -> None:
+        """Run one active expiry cycle, until it runs out of time or finds too few expired keys."""
+        checked = dropped = 0
         while self.soonest <= self.now_ms:
             some = self._expire_some()
-            looked += some[0]
+            checked += some[0]
             dropped += some[1]
-            if not some[0] or out_of_time() or (looked > _EXPIRY_SCAN_COUNT and dropped * _EXPIRY_YIELD < looked):
+            if not some[0] or out_of_time() or (checked > _EXPIRY_SCAN_COUNT and dropped * _EXPIRY_YIELD < checked):
                 return
 
     def _sample(self, count: int, *, volatile_only: bool) -> list[bytes]:
-        """Return ``count`` keys by chance that this node may evict, or all where there are fewer."""
+        """Return up to ``count`` random keys that this node may evict."""
         return self.table.sample(count, volatile_only, self.owned)
 
-    def _may_go(self, key: bytes) -> bool:
+    def _is_evictable(self, key: bytes) -> bool:
         deadline = self.table.deadline(key)
         if deadline is None or (self._policy.volatile_only and not deadline):
             return False
         return self.owned is None or bool(self.owned[slot_of(key)])
 
-    def _evict_of(self, sample: list[bytes]) -> bool:
+    def _evict_best(self, sample: list[bytes]) -> bool:
         policy, backing, pinned = self._policy, self._backing, self._pinned
         ranked: list[tuple[float, bytes]] = []
         for key in sample:
-            if (pinned and key in pinned) or (backing is not None and self._is_kept(backing, key)):
+            if (pinned and key in pinned) or (backing is not None and self._is_unpersisted(backing, key)):
                 continue
             candidate = self._candidate(key)
             if candidate.deadline and candidate.deadline <= self.now_ms:
@@ -263,8 +263,8 @@ class Upkeep(Versioned):
             self._events.happened(self, "e", "evicted", key)
         return True
 
-    def _is_kept(self, backing: Backing, key: bytes) -> bool:
-        """Say whether the storage tier has not acknowledged a record yet (consistency.md, rule 11)."""
+    def _is_unpersisted(self, backing: Backing, key: bytes) -> bool:
+        """Return True if the storage tier has not acknowledged the record yet (consistency.md, rule 11)."""
         dirty = self.dirty
         return (dirty is not None and key in dirty) or backing.keeps(slot_of(key), key)
 

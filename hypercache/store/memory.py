@@ -1,8 +1,8 @@
-"""What an object costs the process, as a formula.
+"""Formulas for the memory use of Python objects.
 
-CPython serves objects up to 512 bytes from arenas in steps of 16 bytes and larger ones from malloc, whose chunks carry 8 bytes
-of their own and are rounded to 16 as well. Summing these while records come and go costs an addition a write; asking the
-operating system would cost a system call and answer for the whole process.
+CPython allocates objects of up to 512 bytes from arenas in steps of 16 bytes. Larger ones come from malloc, whose chunks have 8
+bytes of overhead and are also rounded to 16. Summing these sizes costs one addition per write. Querying the operating system would
+cost a system call and cover the whole process.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ STAMP_BYTES: Final = 48
 """An int of 128 bits (44 bytes), rounded."""
 
 COLLECTED_BYTES: Final = getsizeof({}) - {}.__sizeof__()
-"""What ``sys.getsizeof`` adds to a dictionary's own ``__sizeof__``. To ask that one takes a tenth of the time: where records come,
-it is asked before and after."""
+"""The difference between ``sys.getsizeof`` and a dict's ``__sizeof__``.
+
+The latter is ten times faster, which matters because it is called before and after each insertion.
+"""
 
 _SMALL_OBJECT_BYTES: Final = 512
 
 
 def bytes_cost(length: int) -> int:
-    """Return what a ``bytes`` object of ``length`` bytes takes of the process' memory, in bytes."""
+    """Return the memory used by a ``bytes`` object of ``length`` bytes."""
     size = length + BYTES_HEADER
     if size <= _SMALL_OBJECT_BYTES:
         return (size + 15) & ~15

@@ -1,4 +1,4 @@
-"""The last commands that changed long values: a node that holds what was there before needs no more than these."""
+"""Log of recent commands on large values. A replica that has the previous value needs only these commands (a delta)."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ _ENTRY_BYTES = 200
 
 
 class LoggedOperation(msgspec.Struct, frozen=True, gc=False):
-    """A change of a long value."""
+    """One change of a large value."""
 
-    follows: int  # the stamp that the record had before
-    stamp: int  # the one that it got
-    command: tuple[bytes, ...]  # what does the same to any copy of what was there; empty where the deadline alone has changed
-    size: int  # about how long that is, in bytes
+    follows: int  # the record's stamp before the change
+    stamp: int  # its stamp after the change
+    command: tuple[bytes, ...]  # reproduces the change on any replica; empty if only the deadline changed
+    size: int  # approximate size in bytes
 
 
 class OperationLog:
-    """By key, the changes that led to its record as it is, each from the stamp before it; bounded, so the oldest ones go.
+    """For each key, the chain of changes that led to its current record. At the size limits the oldest are dropped.
 
-    Nobody says when a key is set anew: what is remembered of it does not lead to its stamp any more then.
+    Overwriting a key needs no notification: the chain then simply no longer ends at the key's stamp.
     """
 
     __slots__ = ("_by_key", "_sizes", "_used_bytes")
 
     def __init__(self) -> None:
-        # The key that was changed last comes last.
+        # The most recently changed key is last.
         self._by_key: OrderedDict[bytes, deque[LoggedOperation]] = OrderedDict()
         self._sizes: dict[bytes, int] = {}
         self._used_bytes = 0
@@ -42,9 +42,9 @@ class OperationLog:
         return len(self._by_key)
 
     def note(self, key: bytes, follows: int, stamp: int, command: Sequence[bytes]) -> None:
-        """Remember a change.
+        """Append a change.
 
-        ``follows`` is the key's stamp before it. ``command`` makes the same change to any copy; it is empty if only the deadline
+        ``follows`` is the key's previous stamp. ``command`` reproduces the change on any replica; it is empty if only the deadline
         changed.
         """
         chain = self._by_key.pop(key, None)
@@ -67,17 +67,17 @@ class OperationLog:
             self._used_bytes -= self._sizes.pop(oldest)
 
     def leads_to(self, key: bytes, stamp: int) -> bool:
-        """Say whether the last change of a key that is remembered is the one under that stamp."""
+        """Return True if the key's last logged change has this stamp."""
         chain = self._by_key.get(key)
         return chain is not None and chain[-1].stamp == stamp
 
     def since(self, key: bytes, follows: int, stamp: int) -> list[tuple[bytes, ...]] | None:
-        """Return the commands that lead from one stamp of a key to another; None where they are not all remembered."""
+        """Return the commands between two stamps of a key, or None if some are no longer logged."""
         steps = self.steps(key, follows, stamp)
         return None if steps is None else [each.command for each in steps if each.command]
 
     def steps(self, key: bytes, follows: int, stamp: int) -> list[LoggedOperation] | None:
-        """Return the changes that lead from one stamp of a key to another; None where they are not all remembered."""
+        """Return the changes between two stamps of a key, or None if some are no longer logged."""
         chain = self._by_key.get(key)
         if chain is None or chain[-1].stamp != stamp:
             return None
@@ -90,7 +90,7 @@ class OperationLog:
         return None
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Drop all entries."""
         self._by_key.clear()
         self._sizes.clear()
         self._used_bytes = 0

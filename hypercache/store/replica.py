@@ -1,6 +1,6 @@
-"""What a store does with changes from other nodes: the later stamp wins, whatever the order in which they come.
+"""Applies changes from other nodes to a store. The later stamp wins, regardless of arrival order.
 
-A *stamp* is one int, ``hlc << 64 | origin``: comparing two compares (hlc, origin). A *deadline* is Unix milliseconds, 0 for none.
+A *stamp* is one int, ``hlc << 64 | origin``, so stamps compare as (hlc, origin). A *deadline* is Unix milliseconds, 0 for none.
 """
 
 from __future__ import annotations
@@ -37,16 +37,18 @@ __all__ = [
 ]
 
 REVISIONS_COUNT: Final = 1 << 32
-"""An eviction that leaves the record in the storage tier has the record's stamp plus one, the record that comes back from there
-one more, and so on: all of these are one write, and any later one is later than all of them. The stamps of two writes are further
-apart, for the ids of nodes are drawn from 64 bits."""
+"""Range of stamps that count as revisions of one write.
+
+An eviction to the storage tier uses the record's stamp plus one, the reloaded record one more, and so on. Any later write is later
+than all of these: node ids are random 64-bit numbers, so the stamps of two writes are further apart.
+"""
 
 MS_SHIFT: Final = 80
-"""From a stamp to its milliseconds."""
+"""Right shift that converts a stamp to Unix milliseconds."""
 
 
 def new_table(origin: int, rng: random.Random, memory: Any = None) -> Any:
-    """Return an empty table: the compiled one where it is there."""
+    """Return an empty table, compiled if the core is available."""
     if COMPILED:
         from hypercache.core._compiled import Table
     else:
@@ -55,7 +57,7 @@ def new_table(origin: int, rng: random.Random, memory: Any = None) -> Any:
 
 
 def new_memory() -> Any:
-    """Return what counts the memory of all tables of a node; None where their sum must be asked for."""
+    """Return the memory counter shared by a node's tables, or None without the compiled core."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Memory
@@ -64,7 +66,7 @@ def new_memory() -> Any:
 
 
 def held_by_table(name: str, doc: str) -> Any:
-    """Return an attribute of a store that its table has, since compiled commands need it."""
+    """Return a store property that is stored on the table, because compiled commands need it."""
 
     def write(store: Any, value: Any) -> None:
         setattr(store.table, name, value)
@@ -73,17 +75,17 @@ def held_by_table(name: str, doc: str) -> Any:
 
 
 class Backing(Protocol):
-    """The storage tier behind one store, as the store sees it."""
+    """The store's interface to its storage tier."""
 
-    solo: bool  # no other node holds any of this: nobody needs to hear of evictions
+    solo: bool  # no other node holds this data, so evictions are not replicated
 
     def keeps(self, slot: int, key: bytes) -> bool:
-        """Say whether a record must stay in memory: the storage tier has not acknowledged it."""
+        """Return True if a record must stay in memory because the storage tier has not acknowledged it."""
         ...
 
 
 class Record(msgspec.Struct, frozen=True, eq=False):
-    """What a store holds under one key, until it changes: who needs the value later takes it at once."""
+    """View of a stored record. It is valid only until the record changes, so read `value` at once if it is needed later."""
 
     held: Any
     deadline: int  # Unix milliseconds; 0 for none
@@ -91,16 +93,16 @@ class Record(msgspec.Struct, frozen=True, eq=False):
 
     @property
     def value(self) -> bytes:
-        """The value as it is told and written down (`hypercache.values.encoded`): of a long one that takes time."""
+        """The serialized value (`hypercache.values.encoded`). Slow for a large value."""
         return self.held if type(self.held) is bytes else encoded(self.held)
 
     @property
     def size(self) -> int:
-        """About how long the value is, in bytes; that takes no time."""
+        """Approximate size of the value in bytes, in constant time."""
         return len(self.held) if type(self.held) is bytes else measured(self.held)
 
     def __eq__(self, other: object) -> bool:
-        """Say whether both hold the same, under the same stamp."""
+        """Compare value, deadline and stamp."""
         if not isinstance(other, Record):
             return NotImplemented
         return (self.value, self.deadline, self.stamp) == (other.value, other.deadline, other.stamp)
@@ -109,7 +111,7 @@ class Record(msgspec.Struct, frozen=True, eq=False):
 
 
 class Replica:
-    """Records that have a place among those of other nodes; the base of `hypercache.store.Store`, which documents it."""
+    """Base class of `hypercache.store.Store` that holds the table and applies replicated changes."""
 
     __slots__ = (
         "_backing",
@@ -133,54 +135,54 @@ class Replica:
     alone = held_by_table("alone", "No other node holds any of this: nothing is remembered of deleted keys.")
     expired = held_by_table("expired", "How many keys have expired.")
 
-    def __init__(self, origin: int, rng: random.Random, buried: Tombstones, memory: Any = None) -> None:
+    def __init__(self, origin: int, rng: random.Random, tombstones: Tombstones, memory: Any = None) -> None:
         self.table: Table = new_table(origin, rng, memory)
-        self.table.tombstones = buried
+        self.table.tombstones = tombstones
         self.floor = 0
         self._events: Any = None
         self.forgets = True
-        # While clients are paused nothing goes: who looks for a key finds that it has expired.
+        # Set while clients are paused: expired keys are reported as missing, but not removed.
         self.keeps_expired = False
         self._rng = rng
         self._expires_alone = True
         self._backing: Backing | None = None
-        # None where the later stamp decides by itself.
+        # Version vectors; None in a last-writer-wins store.
         self._histories: Histories | None = None
-        self._tombstones = buried
+        self._tombstones = tombstones
         # None until a missing key is watched.
         self._missing: MissingKeys | None = None
 
     @property
     def count(self) -> int:
-        """How many records there are, those included whose deadline has passed since."""
+        """Number of records, including expired ones that have not been removed yet."""
         return self.table.count
 
     @property
     def volatile(self) -> int:
-        """How many records have a deadline."""
+        """Number of records with a deadline."""
         return self.table.volatile
 
     @property
     def soonest(self) -> int:
-        """No deadline is earlier, Unix milliseconds."""
+        """Lower bound of all deadlines, in Unix milliseconds."""
         return self.table.soonest
 
     def observe(self, stamp: int) -> None:
-        """Make every later stamp exceed ``stamp``."""
+        """Make all future stamps exceed ``stamp``."""
         self.table.observe(stamp)
 
     def next_stamp(self) -> int:
-        """Return a new stamp of this node, later than all it has seen."""
+        """Return a new local stamp, later than all stamps seen so far."""
         return self.table.next_stamp()
 
     def peek(self, key: bytes) -> Any:
-        """Return the value of a live key without counting it as used, else None."""
+        """Return the value of a live key, or None, without counting an access."""
         return None if self._expires_now(key) else self.table.get(key)
 
     def record(self, key: bytes) -> Record | None:
-        """Return the live record of a key, None where there is none.
+        """Return the live record of a key, or None.
 
-        Where keys expire by a write alone (`expires_alone`) it stays what it is until that write: to look changes nothing.
+        If keys expire only by a write (see `expires_alone`), an expired record is returned unchanged until that write.
         """
         if self._expires_alone and self._expires_now(key):
             return None
@@ -192,31 +194,31 @@ class Replica:
 
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of a key's deletion, or of its slot's floor if that covers it; 0 if none is known."""
-        buried = self._tombstones
-        if not buried.count and not buried.floors:
+        tombstones = self._tombstones
+        if not tombstones.count and not tombstones.floors:
             return 0
         slot = slot_of(key)
-        stamp = buried.get(slot, key)
-        if not stamp and slot in buried.floors and self.table.deadline(key) is None:
-            stamp = buried.floors[slot]
+        stamp = tombstones.get(slot, key)
+        if not stamp and slot in tombstones.floors and self.table.deadline(key) is None:
+            stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
 
     def is_evicted(self, key: bytes) -> bool:
-        """Say whether what is remembered of a key that is not held is no deletion: the storage tier has it."""
+        """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
         return key in self._tombstones.evicted
 
     def buried(self) -> Iterator[tuple[bytes, int]]:
-        """Yield the keys that were deleted, and the stamps; the store may change meanwhile, and then some of that is missing."""
+        """Yield each tombstone as (key, stamp). If the store changes during iteration, some changes are missed."""
         for slot in self._tombstones.slots():
             yield from [(key, stamp) for key, stamp in self._tombstones.of_slot(slot).items() if stamp > self.floor]
 
     @property
     def stamp(self) -> int:
-        """The latest stamp that this node has given or seen."""
+        """The latest stamp that this node has issued or seen."""
         return self.table.stamp
 
     def slot_keys(self, slot: int) -> list[bytes]:
-        """Return the keys of a slot, the deleted ones that are remembered too."""
+        """Return the keys of a slot, including those with tombstones."""
         keys = self.table.keys(slot)
         if self._tombstones.count:
             floor = self.floor
@@ -224,10 +226,10 @@ class Replica:
         return keys
 
     def apply_put(self, key: bytes, value: Any, deadline: int, stamp: int, *, relay: bool = False) -> bool:
-        """Take a record from another node, unless the one held here is as late or later.
+        """Apply a record from another node if it is newer than the local state. Returns whether it was applied.
 
-        An expired one leaves a tombstone, where nodes expire keys by themselves. ``relay`` tells this node's own peers. Returns
-        whether it was taken.
+        If nodes expire keys independently, an expired record leaves a tombstone. ``relay`` replicates the record to this node's
+        peers.
         """
         if not self._is_later(key, stamp):
             return False
@@ -239,16 +241,16 @@ class Replica:
         return True
 
     def apply_reload(self, key: bytes, value: Any, deadline: int, stamp: int) -> bool:
-        """Take a record from the storage tier, and tell the other nodes that hold the slot.
+        """Apply a record loaded from the storage tier and replicate it. Returns whether it was applied.
 
         It never replaces a record, a deletion or a floor (consistency.md, rule 11), but an eviction does not count as a deletion.
-        An expired record is not taken. Returns whether it was taken.
+        An expired record is ignored.
         """
         if deadline and deadline <= self.now_ms and self._expires_alone:
             return False
-        buried = self._tombstones
-        if buried.evicted and key in buried.evicted and stamp > self.floor:
-            mark = buried.get(slot_of(key), key)
+        tombstones = self._tombstones
+        if tombstones.evicted and key in tombstones.evicted and stamp > self.floor:
+            mark = tombstones.get(slot_of(key), key)
             if is_same_write(stamp, mark):
                 stamp = mark + 1
         if is_same_write(stamp, self.table.stamp_of(key)) or not self._is_later(key, stamp):
@@ -259,10 +261,9 @@ class Replica:
         return True
 
     def apply_delete(self, key: bytes, stamp: int, *, relay: bool = False, evicted: bool = False) -> bool:
-        """Take a deletion from another node, unless what is held here is as late or later.
+        """Apply a deletion from another node if it is newer than the local state. Returns whether it was applied.
 
-        ``relay`` tells this node's own peers. ``evicted`` says that the storage tier still has the record. Returns whether it was
-        taken.
+        ``relay`` replicates it to this node's peers. ``evicted`` means that the storage tier still has the record.
         """
         if not self._is_later(key, stamp):
             return False
@@ -275,16 +276,16 @@ class Replica:
         return True
 
     def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int, *, relay: bool = False) -> bool | None:
-        """Take a change of deadline from another node.
+        """Apply a deadline change from another node.
 
-        ``follows`` is the stamp of the changed record, 0 if the sender cannot say. ``relay`` tells this node's own peers. Returns
-        True if it was taken, and False if what is held here is later. None means that another record is held here, so that the
-        sender must send the whole (consistency.md, rule 8).
+        ``follows`` is the stamp of the changed record, 0 if unknown. ``relay`` replicates the change to this node's peers. Returns
+        True if it was applied, False if the local state is newer, and None if the local record is not its base, so that the sender
+        must send the full record (consistency.md, rule 8).
         """
         if not self._is_later(key, stamp):
             return False
-        held = self.table.stamp_of(key)
-        if not held or (follows and held != follows):
+        current = self.table.stamp_of(key)
+        if not current or (follows and current != follows):
             return None
         self.observe(stamp)
         if deadline and deadline <= self.now_ms and self._expires_alone:
@@ -292,15 +293,15 @@ class Replica:
         else:
             self.table.retime(key, deadline, stamp)
         if self.received is not None:
-            self.received.setdefault(key, held)
+            self.received.setdefault(key, current)
         if relay and self.dirty is not None:
-            self.dirty.setdefault(key, held)
+            self.dirty.setdefault(key, current)
         return True
 
     def apply_flush(self, stamp: int) -> None:
-        """Drop every record at or under ``stamp`` and refuse such from now on.
+        """Drop all records at or below ``stamp``, and refuse such records from now on.
 
-        It takes no time: what is later comes back when it is asked for or by `tend`. Until then `len` does not count it.
+        The flush is lazy and takes constant time. Newer records are restored on access or by `tend`; until then `len` omits them.
         """
         if stamp <= self.floor:
             return
@@ -308,29 +309,29 @@ class Replica:
         self.floor = stamp
         self.table.sift(stamp)
 
-    # Inside
+    # Internals
 
     def _succeed(self, key: bytes) -> None:
-        """Take note of what a write of this node, which gets the next stamp, has seen: what it replaces."""
+        """Record the version vector of the local write that is about to replace the key with the next stamp."""
         histories = self._histories
         assert histories is not None, "only stores that keep vectors ask for it"
         slot = slot_of(key)
-        held = self.table.stamp_of(key) or self._tombstones.get(slot, key)
-        histories.succeed(slot, key, held, self.table.stamp + STAMP_STEP, self.now_ms)
+        current = self.table.stamp_of(key) or self._tombstones.get(slot, key)
+        histories.succeed(slot, key, current, self.table.stamp + STAMP_STEP, self.now_ms)
 
     def _is_later(self, key: bytes, stamp: int) -> bool:
-        """Say whether a change under ``stamp`` comes after all that is known of the key."""
-        held = self.table.stamp_of(key)
+        """Return True if ``stamp`` is later than the key's record, tombstone and floors."""
+        current = self.table.stamp_of(key)
         if stamp <= self.floor:
             return False
-        buried = self._tombstones
-        if held or not (buried.count or buried.floors):
-            return stamp > held
+        tombstones = self._tombstones
+        if current or not (tombstones.count or tombstones.floors):
+            return stamp > current
         slot = slot_of(key)
-        return stamp > buried.get(slot, key) and stamp > buried.floors.get(slot, 0)
+        return stamp > tombstones.get(slot, key) and stamp > tombstones.floors.get(slot, 0)
 
     def _take(self, key: bytes, value: Any, deadline: int, stamp: int) -> None:
-        """Take a record that another node wrote; where nodes expire keys alone, one that has expired leaves a tombstone."""
+        """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""
         if type(value) is Encoded:
             value = self.table.decode(value)
             self._watch_parts(key, value)
@@ -343,7 +344,7 @@ class Replica:
             self._tombstones.discard(slot_of(key), key)
 
     def _watch_parts(self, key: bytes, value: Any) -> None:
-        """Take note of a value that is no string (`hypercache.store.field_expiry`)."""
+        """Hook called for each stored non-string value; see `hypercache.store.field_expiry`."""
 
     def _bury(self, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         self.table.delete(key)
@@ -353,7 +354,7 @@ class Replica:
         self._tombstones.bury(slot_of(key), key, stamp, evicted=evicted)
 
     def _expires_now(self, key: bytes) -> bool:
-        """Drop the key and say True where its deadline has passed, and it may go."""
+        """Return True if the key has expired and this node may expire it, removing it as a side effect."""
         table = self.table
         if table.soonest > table.now_ms:
             return False
@@ -361,7 +362,7 @@ class Replica:
         return deadline is not None and deadline != 0 and deadline <= table.now_ms and self._drop_expired(key)
 
     def _drop_expired(self, key: bytes) -> bool:
-        """Drop a key whose deadline has passed; False where that is for another node to decide."""
+        """Remove an expired key. Returns False if only its primary may do that."""
         if self.keeps_expired:
             return True
         if not self._expires_alone:
@@ -377,19 +378,19 @@ class Replica:
         return True
 
     def _tell_expired(self, key: bytes) -> None:
-        """Say that a key has expired: of all nodes that hold a copy, one does."""
+        """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
         if self.table.lapsed is not None:
             self.table.lapsed[key] = 0
         if self._events is not None and (self.owned is None or self.owned[slot_of(key)]):
             self._events.happened(self, "x", "expired", key)
 
     def _remember_expired(self, key: bytes, stamp: int) -> None:
-        """Keep the record's own stamp as a tombstone, so that an older copy elsewhere does not come back."""
+        """Keep the record's stamp as a tombstone, so that an older copy on another node cannot resurrect the key."""
         if self.dirty is not None and not self.alone:
             self._tombstones.bury(slot_of(key), key, stamp)
 
     def _evict(self, key: bytes) -> None:
-        """Drop a key that is held; where the storage tier has it, that is no deletion."""
+        """Evict an existing key. With a storage tier, this does not count as a deletion."""
         backing = self._backing
         if backing is None:
             self._delete(key)
@@ -401,7 +402,7 @@ class Replica:
             self.dirty[key] = 0
 
     def _delete(self, key: bytes) -> None:
-        """Delete a key that is held, under a new stamp, and note it."""
+        """Delete an existing key with a new stamp, and journal the deletion."""
         if self._histories is not None and self.dirty is not None:
             self._succeed(key)
         self.table.delete(key)

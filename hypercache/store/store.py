@@ -1,8 +1,8 @@
-"""A named store: bytes under bytes, with deadlines, memory accounting and eviction.
+"""A named key-value store with expiry, memory accounting and eviction.
 
-`hypercache.store.table` holds the records, `hypercache.store.replica` has what is done with changes from other nodes,
-`hypercache.store.versioned` what stores do that keep version vectors, `hypercache.store.maintenance` what goes on in the background
-and when memory is full, `hypercache.store.field_expiry` what becomes of values parts of which expire.
+`hypercache.store.table` holds the records. `hypercache.store.replica` applies changes from other nodes,
+`hypercache.store.versioned` adds version vectors, `hypercache.store.maintenance` adds background work and eviction, and
+`hypercache.store.field_expiry` adds per-field expiry.
 """
 
 from __future__ import annotations
@@ -44,39 +44,38 @@ _IDLE_MAX_TICKS: Final = (1 << 30) - 1
 _GAP_BYTES: Final = 1 << 20
 _RANDOM_KEY_TRIES: Final = 100
 _PATTERN_MAX_BYTES: Final = 256
-"""The compiled table takes no longer ones."""
+"""The longest pattern that the compiled table accepts."""
 
 
 Replay = Callable[[bytes, Any, bytes], Any]
-"""Runs commands on a value under a key, which may change, and returns what they make of it; None where they cannot run."""
+"""Runs commands on a key's value, possibly in place. Returns the result, or None if they cannot run."""
 
 
 class Awaited(Protocol):
-    """Who waits for keys."""
+    """Registry of the clients that are blocked on keys."""
 
     def changed(self, store: Any, key: bytes) -> None:
-        """Hear that a key has a new value."""
+        """Signal that a key has changed."""
         ...
 
     def awaits(self, store: Any, key: bytes) -> bool:
-        """Say whether somebody waits for a key."""
+        """Return True if a client is blocked on the key."""
         ...
 
 
 class Events(Protocol):
-    """Who hears of what happens to keys."""
+    """Listener for keyspace events."""
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
-        """Hear of one event.
+        """Handle one event.
 
-        ``family`` is the class of the event, as ``notify-keyspace-events`` names it: ``g`` for any type, ``$`` for strings, ``h``
-        for hashes.
+        ``family`` is the event class as in ``notify-keyspace-events``: ``g`` for generic, ``$`` for strings, ``h`` for hashes.
         """
         ...
 
 
 class Pattern(Protocol):
-    """What keys may have to fit (`hypercache.resp.glob.Glob`)."""
+    """A key pattern (`hypercache.resp.glob.Glob`)."""
 
     text: bytes
     matches_all: bool
@@ -84,14 +83,14 @@ class Pattern(Protocol):
 
 
 class Condition(property):
-    """An attribute of a store on which it depends whether commands may go straight to its table (`Table.direct`)."""
+    """A store property that affects whether commands may access the table directly (`Table.direct`)."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         def change(store: Any, value: Any) -> None:
             setattr(store, f"_{name}", value)
             store.judge()
 
-        # It is read without a step in Python.
+        # attrgetter makes reads run without a Python frame.
         super().__init__(attrgetter(f"_{name}"), change)
 
 
@@ -99,48 +98,49 @@ class Store(Parted):
     """One named store.
 
     Args:
-        origin: the node's id, the lower half of each stamp made here.
-        rng: for samples; a seeded one makes eviction repeatable.
-        samples: how many keys an eviction looks at.
-        maxmemory: this store's own bound, in bytes; 0 for none but the node's.
-        ttl_ms: how long a key lives that is written without a deadline, in milliseconds; 0 for ever.
-        tombstones_max: how many deleted keys are remembered while replicating.
-        tombstone_ttl_ms: for how long, in milliseconds.
-        memory: what the tables of a node take together; None for a store by itself.
+        origin: the node id, which is the lower half of each local stamp.
+        rng: used for sampling. Seeding it makes eviction repeatable.
+        samples: number of keys sampled per eviction.
+        maxmemory: the store's own memory limit in bytes; 0 for only the node's.
+        ttl_ms: default TTL for keys written without a deadline; 0 for none.
+        tombstones_max: maximum number of tombstones kept while replicating.
+        tombstone_ttl_ms: how long a tombstone is kept.
+        memory: the memory counter shared by the node's tables; None for a standalone store.
 
     Attributes:
-        table: the records, and what compiled commands need to know of the store.
-        now_ms: the time of the current batch, Unix milliseconds; `advance` sets it.
-        dirty: the journal of keys that peers must hear of, None while nothing is replicated: 0 where the whole record (or
-            its deletion) must be told, or the stamp that a mere change of deadline followed.
-        operation_log: the last commands that changed long values.
-        floor: records at or under this stamp do not exist (a flush left it); 0 for none.
-        before_flush: told of the store before a local flush empties it; None for nobody.
-        log: what its commands go through instead of being run at once; None for nothing.
-        owned: 1 for each slot whose primary this node is; None for all. Only from those is anything evicted.
-        alone: no other node holds any of this: nothing is remembered of deleted keys.
-        expires_alone: whether a key is gone as soon as its deadline has passed here. Where it is not (level `quorum`), it stays, to
-            be read and compared like any other, until its primary deletes it by a write: when a command looks at it there, or by
-            `due_keys` and `delete_expired`.
-        forgets: whether deletions that are old enough are forgotten: not while somebody who may not have heard of them is away.
-        received: the keys that changes from other nodes changed, like `dirty`; None where nobody wants to know.
-        lapsed: the keys that have expired, or that a log has changed, for clients that have read them; None where nobody wants to
-            know, or where more has changed than keys can say.
-        level: what the store promises of a write: `async`, `quorum` or `raft`.
-        arbiter: decides between writes that knew nothing of each other (`hypercache.changes.merge`): such a store keeps
-            vectors. None where the later stamp wins.
-        replicas: how many nodes hold each key; 0 for the node's setting.
-        created: the entry of the control plane that made it: another store of its name has another; 0 for one that is always there.
-        exchanges: how often its content was exchanged or replaced as a whole.
-        guard: what the replies of its commands wait for; None for nothing.
-        awaited: hears of new values that are no strings: clients wait for them; None for nobody.
-        source: where keys that it lacks come from; None for nowhere.
-        pressure: has its writes wait while what they change cannot be kept elsewhere in time; None for nothing. It goes with a
-            guard: without one, and without a source, commands run at once.
-        backing: the storage tier behind it; None for none. Then an eviction is no deletion.
-        events: hears what happens to keys; None for nobody.
-        soonest: no deadline is earlier, of a key or a part of its value, Unix milliseconds.
-        volatile: how many keys have a deadline.
+        table: the records, and the store state that compiled commands need.
+        now_ms: the time of the current batch in Unix milliseconds, set by `advance`.
+        dirty: the journal of keys to replicate; None if journaling is off. A key maps to 0 if the full record or its deletion must
+            be sent, or to the record's previous stamp if only the deadline changed.
+        operation_log: recent commands that changed large values.
+        floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.
+        before_flush: optional callback, called with the store before a local flush.
+        log: if set, commands are submitted to it instead of running immediately.
+        owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
+        alone: no other node holds this data, so no tombstones are kept.
+        expires_alone: whether each node expires keys by its own clock. If False (level `quorum`), an expired key can be read and
+            compared like any other until its primary deletes it by a write: on access there, or through `due_keys` and
+            `delete_expired`.
+        forgets: whether old tombstones are collected. False while a node that may lack them is offline.
+        received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
+        lapsed: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no consumer,
+            or if the whole content has changed.
+        level: the consistency level: `async`, `quorum` or `raft`.
+        arbiter: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the later stamp
+            wins.
+        replicas: number of nodes that hold each key; 0 for the node's setting.
+        created: index of the control plane entry that created the store, which distinguishes stores of the same name. 0 for a
+            built-in store.
+        exchanges: number of times the whole content was swapped or replaced.
+        guard: if set, replies wait for it.
+        awaited: if set, it is notified of new non-string values, to wake blocked clients.
+        source: if set, missing keys are loaded from it.
+        pressure: if set, it delays writes while their changes cannot be persisted fast enough. It requires a guard: without a guard
+            or a source, commands run immediately.
+        backing: the storage tier, or None. With a storage tier, an eviction is not a deletion.
+        events: the keyspace event listener, or None.
+        soonest: lower bound of all key and field deadlines, in Unix milliseconds.
+        volatile: number of keys with a deadline.
         hits, misses, expired, evicted: counters.
     """
 
@@ -200,23 +200,23 @@ class Store(Parted):
         self.awaited: Awaited | None = None
 
     def judge(self) -> None:
-        """See whether nothing but the table decides about commands now, or only a guard besides, or a log."""
+        """Recompute the table's fast-path flags: whether commands run directly, need only a guard, or go through a log."""
         table = self.table
-        plain = not self._ttl_ms and all(
+        simple = not self._ttl_ms and all(
             each is None for each in (self._events, self._log, self._source, self._arbiter, self._backing)
         )
-        table.direct = plain and self._expires_alone and self._guard is None and self._pressure is None
-        table.guarded = plain and self._guard is not None
+        table.direct = simple and self._expires_alone and self._guard is None and self._pressure is None
+        table.guarded = simple and self._guard is not None
         table.logged = self._log is not None
 
     @property
     def is_bare(self) -> bool:
-        """Whether to set a string is nothing but a write to the table, of which nobody is to hear but by `dirty`."""
+        """Whether setting a string only writes the table and the `dirty` journal."""
         return not self._ttl_ms and self._arbiter is None and self._events is None and self.table.lapsed is None
 
     @property
     def expires_alone(self) -> bool:
-        """Whether a key is gone as soon as its deadline has passed here."""
+        """Whether each node expires keys by its own clock."""
         return self._expires_alone
 
     @expires_alone.setter
@@ -228,7 +228,7 @@ class Store(Parted):
 
     @property
     def backing(self) -> Backing | None:
-        """The storage tier behind the store; None for none. Then a key that is not here may exist all the same."""
+        """The storage tier, or None. With one, a key may exist even if it is not in memory."""
         return self._backing
 
     @backing.setter
@@ -239,7 +239,7 @@ class Store(Parted):
 
     @property
     def arbiter(self) -> Any:
-        """What decides between writes that knew nothing of each other; None where the later stamp wins."""
+        """The conflict resolver for concurrent writes; None if the later stamp wins."""
         return self._arbiter
 
     @arbiter.setter
@@ -254,13 +254,13 @@ class Store(Parted):
     # Time
 
     def advance(self, now_ms: int) -> None:
-        """Set the time of what follows, Unix milliseconds; the stamps follow the wall clock and never go back."""
+        """Set the current time in Unix milliseconds. Stamps follow the wall clock but never decrease."""
         self.table.advance(now_ms)
 
     # Reading
 
     def get(self, key: bytes) -> Any:
-        """Return the value of a live key and count it as used, else None."""
+        """Return the value of a live key, or None, and count the access."""
         table = self.table
         value = None if self._expires_now(key) else table.get(key)
         if value is None:
@@ -273,18 +273,18 @@ class Store(Parted):
         return value
 
     def contains(self, key: bytes) -> bool:
-        """Say whether the key is live."""
+        """Return True if the key is live."""
         return self.peek(key) is not None
 
     def touch(self, key: bytes) -> bool:
-        """Count the key as used; False where it is not live."""
+        """Count an access to the key. Returns False if it is not live."""
         if self.peek(key) is None:
             return False
         self.table.use(key)
         return True
 
     def deadline(self, key: bytes) -> int | None:
-        """Return the deadline of a live key (0: none), None where there is no such key."""
+        """Return the deadline of a live key (0 for none), or None if the key does not exist."""
         return None if self._expires_now(key) else self.table.deadline(key)
 
     def mark(self, key: bytes) -> bytes:
@@ -304,36 +304,36 @@ class Store(Parted):
         return b"" if found is None else b"%d %d" % (found[1], xxh3_128_intdigest(encoded(found[0])))
 
     def idle_seconds(self, key: bytes) -> int | None:
-        """Return the seconds since the key was last used, None where it is not live."""
+        """Return the seconds since the key was last accessed, or None if it is not live."""
         if self.peek(key) is None:
             return None
         return self.table.idle_ticks(key) * TICK_MS // 1000
 
     def frequency(self, key: bytes) -> int | None:
-        """Return the use counter (0 to 255), None where the key is not live or the policy counts no uses."""
+        """Return the LFU counter (0 to 255), or None if the key is not live or the policy is not LFU."""
         return self.table.frequency(key) if self.table.counts_uses and self.contains(key) else None
 
     def held(self, key: bytes) -> tuple[Any, int, int] | None:
-        """Return what is held of a key, which may have expired: the value, where in memory, the seconds since it was last used."""
+        """Return the value, memory address and idle seconds of a stored key, even if it has expired."""
         table = self.table
         value = table.get(key)
         return None if value is None else (value, table.place_of(key), table.idle_ticks(key) * TICK_MS // 1000)
 
     def set_use(self, key: bytes, *, idle_seconds: int | None, frequency: int | None) -> None:
-        """Have a key be as one that was last used so long ago, or so often, whichever its eviction policy goes by."""
+        """Set the key's idle time or LFU counter, whichever the eviction policy uses."""
         given = frequency if self.table.counts_uses else idle_seconds
         if given is not None:
             self.table.set_use(key, min((idle_seconds or 0) * 1000 // TICK_MS, _IDLE_MAX_TICKS), frequency or 0)
 
     def memory_of(self, key: bytes) -> int | None:
-        """Return about what the record takes of memory, in bytes, None where the key is not live."""
+        """Return the record's approximate memory use in bytes, or None if the key is not live."""
         return self.table.size_of(key) if self.contains(key) else None
 
     def __len__(self) -> int:
         return self.count
 
     def average_ttl_ms(self) -> int:
-        """Return the mean life left of a sample of the keys that expire, in milliseconds."""
+        """Return the mean remaining TTL of a sample of the keys with a deadline, in milliseconds."""
         sample = [d for key in self._sample(20, volatile_only=True) if (d := self.deadline(key))]
         return sum(d - self.now_ms for d in sample) // len(sample) if sample else 0
 
@@ -343,10 +343,10 @@ class Store(Parted):
             yield from self._live_keys(slot)
 
     def scan(self, cursor: int, count: int, pattern: Pattern | None = None) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0: the end) and the live keys of some whole slots that fit a pattern, any where there is none.
+        """Return the next cursor (0 at the end) and the live keys of the next slots that match the pattern, if one is given.
 
-        At least ``count`` keys are looked at, unless the end is near. A cursor is a slot. A key never changes its slot: one that is
-        there from the first call to the last is returned, once.
+        At least ``count`` keys are examined, except at the end. The cursor is a slot number, and slots are scanned completely. A
+        key never changes its slot, so a key that exists throughout the scan is returned exactly once.
         """
         found: list[bytes] = []
         if not 0 <= cursor < SLOTS:
@@ -366,9 +366,9 @@ class Store(Parted):
         return 0, found
 
     def random_key(self, owned: Sequence[int] | None = None) -> bytes | None:
-        """Return a live key, any with about the same chance; None where there is none.
+        """Return an approximately uniform random live key, or None if there is none.
 
-        ``owned`` has a 1 for each slot whose keys count.
+        ``owned`` has a 1 for each slot to choose from.
         """
         for _ in range(_RANDOM_KEY_TRIES):
             sample = self.table.sample(1, False, owned)
@@ -376,14 +376,14 @@ class Store(Parted):
                 return None
             if self.contains(sample[0]):
                 return sample[0]
-        # Nearly all have expired, or are still to come back after a flush.
+        # Nearly all keys have expired, or have not been restored yet after a lazy flush.
         slots = self.slots_in_use()
         return next((key for slot in slots if owned is None or owned[slot] for key in self._live_keys(slot)), None)
 
     # Writing
 
     def put(self, key: bytes, value: Any, deadline: int = 0) -> None:
-        """Set a record under a new stamp. ``deadline`` is in Unix milliseconds; 0 for none but the store's own `ttl_ms`."""
+        """Set a record with a new stamp. ``deadline`` is in Unix milliseconds; 0 applies the store's default `ttl_ms`."""
         table = self.table
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
@@ -402,9 +402,10 @@ class Store(Parted):
                 self.awaited.changed(self, key)
 
     def own(self, key: bytes) -> Any:
-        """Return the value of a live key and count it as used, None where there is none.
+        """Like `get`, but for modification.
 
-        One that is no string may be changed in place, if it is given to `replace` then: what a frozen copy needs was copied.
+        A non-string value may be modified in place and must then be passed to `replace`. It is copied first if a snapshot shares
+        it.
         """
         return self._lend(key, self.get(key))
 
@@ -414,12 +415,12 @@ class Store(Parted):
         Args:
             key: the key.
             value: the value.
-            by: a command that makes this value of the one before on any node, whatever the time and the luck there: of a long value
-                the other nodes are told no more than that. None where there is none, or it is no shorter than the value.
+            by: a deterministic command that turns the previous value into this one on any node. For a large value, only this
+                command is replicated. None if there is no such command, or it is not shorter than the value.
         """
         deadline = self.deadline(key) or 0
-        tells = self.dirty is not None and self._arbiter is None
-        if by is None or not tells or (len(value) if type(value) is bytes else measured(value)) < AMENDED_VALUE_MIN_BYTES:
+        logs_deltas = self.dirty is not None and self._arbiter is None
+        if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < AMENDED_VALUE_MIN_BYTES:
             self.put(key, value, deadline)
             return
         follows = self.table.stamp_of(key)
@@ -428,23 +429,23 @@ class Store(Parted):
             self.operation_log.note(key, follows, self.stamp, by)
 
     def patch(self, key: bytes, at: int, piece: bytes, by: Sequence[bytes]) -> int:
-        """Write a piece into a string, which is made as long as that needs with zeros.
+        """Overwrite part of a string, padding it with zeros as needed.
 
         Args:
-            key: a key that holds a string, or nothing.
-            at: where the piece begins.
-            piece: what is written.
-            by: the command that does it, as for `replace`.
+            key: a key that holds a string or does not exist.
+            at: the offset to write at.
+            piece: the bytes to write.
+            by: the equivalent command, as for `replace`.
 
         Returns:
-            How long the string is then.
+            The new length of the string.
         """
-        # Nobody may have the value meanwhile: where it is long, it is not copied.
+        # A large value is patched in place, which requires that there is no other reference to it.
         value = None if self._expires_now(key) or self.table.patch(key, at, piece) < 0 else self.table.get(key)
         if value is None:
             old = self.peek(key) or b""
             if at - len(old) > _GAP_BYTES and COMPILED and not self.table.copies:
-                # Memory that is zero already is not written to.
+                # Avoid writing to pages that are already zero.
                 self.replace(key, bytes(at + len(piece)), by)
                 self.table.patch(key, 0, old)
                 return self.table.patch(key, at, piece)
@@ -454,19 +455,19 @@ class Store(Parted):
         return len(value)
 
     def apply_commands(self, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay) -> bool | None:
-        """Take a change from elsewhere that is told by the commands that made it.
+        """Apply a delta from another node.
 
         Args:
             key: the key.
-            commands: in RESP, one after the other; none where the deadline alone has changed.
+            commands: concatenated RESP commands; empty if only the deadline changed.
             deadline: Unix milliseconds; 0 for none.
             stamp: the change's stamp.
-            follows: the stamp of the record that was changed.
-            replay: runs them on a value (`hypercache.raft_stores.command_replay.Replayer.replay`).
+            follows: the stamp of the base record.
+            replay: runs the commands on a value (`hypercache.raft_stores.command_replay.Replayer.replay`).
 
         Returns:
-            True where it was taken, False where what is held here is later, None where the whole must be had: the record that it
-            follows is not the one held here, or the commands cannot run.
+            True if it was applied, False if the local state is newer, or None if the full value is needed because the local record
+            is not the base or the commands cannot run.
         """
         if not self._is_later(key, stamp):
             return False
@@ -482,7 +483,7 @@ class Store(Parted):
         return self.apply_put(key, value, deadline, stamp)
 
     def delete(self, key: bytes) -> bool:
-        """Delete a live key; False where there is none."""
+        """Delete a live key. Returns False if there is none."""
         if self._expires_now(key) or self.table.deadline(key) is None:
             return False
         self._delete(key)
@@ -491,10 +492,10 @@ class Store(Parted):
         return True
 
     def set_deadline(self, key: bytes, deadline: int) -> bool:
-        """Change when a live key expires; at or before now deletes it. ``deadline`` is in Unix milliseconds; 0 for never.
+        """Set a live key's deadline in Unix milliseconds, 0 for none. A deadline at or before now deletes the key.
 
         Returns:
-            False where there is no such key.
+            False if the key does not exist.
         """
         if self.peek(key) is None:
             return False
@@ -502,7 +503,7 @@ class Store(Parted):
             return self.delete(key)
         if self._arbiter is not None:
             self._succeed(key)
-        # What a record has seen is told with the whole of it.
+        # A version vector is sent only with the full record.
         followed = self.table.stamp_of(key) if self._arbiter is None else 0
         stamp = self.table.next_stamp()
         self.table.retime(key, deadline, stamp)
@@ -516,7 +517,7 @@ class Store(Parted):
         return True
 
     def flush(self) -> None:
-        """Empty the store at once; the memory comes back little by little, by `tend`, or when memory is full."""
+        """Empty the store at once. The memory is freed lazily, by `tend` or when memory is full."""
         if self.before_flush is not None:
             self.before_flush(self)
         self._empty()
@@ -524,16 +525,16 @@ class Store(Parted):
             self.floor = self.next_stamp()
 
     def discard_all(self) -> None:
-        """Empty the store as if nothing had ever been in it: nobody is told, and what comes from elsewhere is taken again."""
+        """Reset the store to empty without journaling or raising the floor, so that records from peers are accepted again."""
         self._empty()
         self.lapsed = None
         self._tombstones.clear()
         self._invalidate_marks()
 
     def exchange(self, other: Store) -> None:
-        """Exchange what is in two stores; each keeps its name and its bounds. No other node may hold any of it.
+        """Swap the content of two stores. Each keeps its name and limits. No other node may hold their data.
 
-        That takes no time, but where a journal is kept: then every record is written anew.
+        This takes constant time unless journaling is on, in which case every record is restamped and journaled.
         """
         both = (self, other)
         for store in both:
@@ -557,36 +558,36 @@ class Store(Parted):
                     store.table.retime(key, store.table.deadline(key) or 0, store.next_stamp())
                     store.dirty[key] = 0
 
-    # Copies
+    # Snapshots
 
     def blank(self, now_ms: int) -> Store:
-        """Return an empty store for drafts of changes to this one.
+        """Return an empty scratch store for drafting changes to this one.
 
-        Its time is ``now_ms``, since that of the last log entry may be long ago. It stops short of this store's next deadline:
-        only the log expires keys.
+        Its time is ``now_ms``, since the time of the last log entry may be long ago. It is capped just before this store's next
+        deadline, because only the log expires keys.
         """
         store = Store(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 
     def freeze(self) -> Frozen:
-        """Return the records as of now; what changes later does not change them."""
+        """Return a point-in-time snapshot of the records."""
         self._renewed.clear()
         return self.table.freeze()
 
     def become(self, other: Store) -> None:
-        """Hold what another store holds, which is given up for it."""
+        """Take over the records of another store, which must not be used afterwards."""
         self.table.adopt(other.table)
         self._due = other._due
         self._invalidate_marks()
 
     def load(self, key: bytes, value: Any, deadline: int) -> None:
-        """Put a record of a frozen copy into a store that is being filled; it has no stamp of its own."""
+        """Insert a record from a snapshot, without a stamp, into a store that is being loaded."""
         self.table.put(key, value, deadline, 0)
         if type(value) is not bytes:
             self._watch_parts(key, value)
 
-    # Inside
+    # Internals
 
     def _invalidate_marks(self) -> None:
         """Change the mark of every key: writes may have happened that this store has not seen."""

@@ -1,9 +1,9 @@
-"""The records of a store in plain Python: what the compiled table does, said shortly.
+"""Pure Python record table: a compact reference implementation of the compiled table in `hypercache.core`.
 
-`hypercache.core` has the same table compiled. Whatever holds for one holds for the other, memory and speed aside. Policies are no
-part of it: who may evict, what is remembered of deletions, whose change wins (`hypercache.store.store`).
+The two behave identically, apart from memory use and speed. Policy (eviction rights, tombstones, conflict resolution) is in
+`hypercache.store.store`.
 
-A *stamp* is one int, ``clock << 64 | origin``: its order is that of (clock, origin). A *deadline* is Unix milliseconds, 0 for none.
+A *stamp* is one int, ``clock << 64 | origin``, so stamps compare as (clock, origin). A *deadline* is Unix milliseconds, 0 for none.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ORIGIN_BITS: Final = 64
 STAMP_STEP: Final = 1 << ORIGIN_BITS
 ORIGIN_MASK: Final = STAMP_STEP - 1
 CLOCK_SHIFT: Final = 16
-"""From milliseconds to a stamp's clock."""
+"""Left shift that converts milliseconds to a stamp's clock."""
 
 NEVER: Final = (1 << 63) - 1
 TICK_MS: Final = 64
@@ -38,23 +38,23 @@ TICK_MS: Final = 64
 
 MS_PER_MINUTE: Final = 60_000
 RECORD_BYTES: Final = 400
-"""About what Python takes for a record beside its key and its value."""
+"""Approximate Python overhead per record, excluding its key and value."""
 
 TABLE_BYTES: Final = 10_000
-"""And for a table that is empty."""
+"""Approximate size of an empty table."""
 
 DEADLINES_SLACK_COUNT: Final = 1024
 _RECORDS: Final = ("_slots", "_uses", "_all", "_expiring", "_deadlines", "used_bytes")
 
 USES_FIRST: Final = 5
-"""A new key's count of uses: not the first to go before it had a chance (as Redis has it)."""
+"""Initial LFU counter. As in Redis, it keeps a new key from being evicted at once."""
 
 USES_MAX: Final = 255
 USES_FACTOR: Final = 10
 
 
 class Use:
-    """When a record was last used, in milliseconds, and how often; and what it took of memory when it was put there, in bytes."""
+    """Per-record metadata: last access time in milliseconds, LFU counter, and size in bytes when it was stored."""
 
     __slots__ = ("last_ms", "size", "times")
 
@@ -65,7 +65,7 @@ class Use:
 
 
 class Pool:
-    """Keys that can be drawn from by chance, however many there are."""
+    """Set of keys with constant-time random sampling."""
 
     __slots__ = ("_keys", "_places", "_random")
 
@@ -78,59 +78,58 @@ class Pool:
         return len(self._keys)
 
     def add(self, key: bytes) -> None:
-        """Add a key that is not there."""
+        """Add a key that is not in the set."""
         self._places[key] = len(self._keys)
         self._keys.append(key)
 
     def remove(self, key: bytes) -> None:
-        """Remove a key: the last one takes its place."""
-        place, last = self._places.pop(key), self._keys.pop()
+        """Remove a key by moving the last key into its position."""
+        index, last = self._places.pop(key), self._keys.pop()
         if last != key:
-            self._keys[place] = last
-            self._places[last] = place
+            self._keys[index] = last
+            self._places[last] = index
 
     def draw(self, count: int, owned: Sequence[int] | None) -> list[bytes]:
-        """Return so many keys, or all where there are fewer, of the slots that are ``owned``."""
+        """Return up to ``count`` random keys of the ``owned`` slots."""
         keys = self._keys
-        drawn = [keys[at] for at in self._random.sample(range(len(keys)), min(count, len(keys)))]
-        if owned is None or not drawn or all(owned[slot_of(key)] for key in drawn):
-            return drawn
+        sampled = [keys[i] for i in self._random.sample(range(len(keys)), min(count, len(keys)))]
+        if owned is None or not sampled or all(owned[slot_of(key)] for key in sampled):
+            return sampled
         first = self._random.randrange(len(keys))
         around = chain(range(first, len(keys)), range(first))
-        return list(islice((keys[at] for at in around if owned is None or owned[slot_of(keys[at])]), count))
+        return list(islice((keys[i] for i in around if owned is None or owned[slot_of(keys[i])]), count))
 
 
 class Frozen:
-    """The records of a table as of one moment."""
+    """Point-in-time snapshot of a table."""
 
     def __init__(self, rows: list[Row]) -> None:
         self._rows = rows
         self.count = len(rows)
 
     def take(self, limit: int = 256) -> list[Row]:
-        """Return key, value, deadline and stamp of the next records, about so many; none at the end."""
+        """Remove and return about ``limit`` records as (key, value, deadline, stamp). Returns an empty list at the end."""
         rows = self._rows[-limit:]
         del self._rows[-limit:]
         return rows
 
     def records(self) -> Iterator[tuple[bytes, Any, int]]:
-        """Yield key, value and deadline of each, once."""
+        """Consume the snapshot, yielding (key, value, deadline)."""
         while rows := self.take():
             for key, value, deadline, _ in rows:
                 yield key, value, deadline
 
 
 class Table:
-    """Records under their keys."""
+    """Maps keys to records."""
 
     def __init__(self, origin: int, rng: random.Random, memory: object = None) -> None:
-        self.now_ms = 0  # the time of what is done, Unix milliseconds
-        self.stamp = origin  # the latest stamp that was made or seen here
-        self.counts_uses = False  # whether a record's uses are counted, and not its last use alone noted
-        self.used_bytes = TABLE_BYTES  # about what the records take of memory
-        self.copies = 0  # how many frozen copies share values with it; here none does
-        # `dirty`, `received`, `lapsed`, `owned`, `tombstones`, `alone`, `direct`, `guarded`, `logged`, `hits`, `misses`, `expired`,
-        # `evicted`, `policy`, `samples`, `limit`: what compiled commands need of a store (`hypercache.store.Store`).
+        self.now_ms = 0  # the current time, Unix milliseconds
+        self.stamp = origin  # the latest stamp issued or seen
+        self.counts_uses = False  # whether LFU counters are updated in addition to the access time
+        self.used_bytes = TABLE_BYTES  # approximate memory use of the records
+        self.copies = 0  # number of snapshots that share values with the table; always 0 in this implementation
+        # Store state that compiled commands need, from `dirty` to `limit`. See `hypercache.store.Store`.
         self.dirty: dict[bytes, int] | None = None
         self.received: dict[bytes, int] | None = None
         self.lapsed: dict[bytes, int] | None = None
@@ -146,7 +145,7 @@ class Table:
         self._uses: dict[bytes, Use] = {}
         self._versions: defaultdict[int, int] = defaultdict(int)
         self._all, self._expiring = Pool(self._random), Pool(self._random)
-        # The soonest first; what is no longer its key's deadline counts for nothing.
+        # Min-heap. Entries that no longer match their key's deadline are ignored.
         self._deadlines: list[tuple[int, bytes]] = []
 
     def report_writes(self, missing: MissingKeys) -> None:
@@ -156,16 +155,16 @@ class Table:
     # Time and stamps
 
     def advance(self, now_ms: int) -> None:
-        """Set the time of what follows; stamps follow it and never go back."""
+        """Set the current time. Stamps follow it but never decrease."""
         self.now_ms = now_ms
         self.stamp = max(self.stamp, now_ms << CLOCK_SHIFT + ORIGIN_BITS | self._origin)
 
     def observe(self, stamp: int) -> None:
-        """Make every later stamp exceed this one."""
+        """Make all future stamps exceed this one."""
         self.stamp = max(self.stamp, stamp & ~ORIGIN_MASK | self._origin)
 
     def turn_back(self, stamp: int) -> None:
-        """Make later stamps go on from this one, though there were higher ones."""
+        """Continue from this stamp, even though higher ones were issued."""
         self.stamp = stamp & ~ORIGIN_MASK | self._origin
 
     def next_stamp(self) -> int:
@@ -175,41 +174,41 @@ class Table:
 
     @property
     def settles(self) -> bool:
-        """Whether a flush has left something that is yet to be brought back."""
+        """Whether a lazy flush has surviving records still to restore."""
         return False
 
-    # One record
+    # Single records
 
     @property
     def count(self) -> int:
-        """How many records there are."""
+        """Number of records."""
         return len(self._all)
 
     @property
     def volatile(self) -> int:
-        """How many records have a deadline."""
+        """Number of records with a deadline."""
         return len(self._expiring)
 
     def get(self, key: bytes) -> Any:
-        """Return a value, None where the key is not held."""
+        """Return a value, or None if the key is missing."""
         return self._slots[slot_of(key)].get(key, (None,))[0]
 
     def record(self, key: bytes) -> tuple[Any, int, int] | None:
-        """Return value, deadline and stamp, None where the key is not held."""
+        """Return (value, deadline, stamp), or None if the key is missing."""
         return self._slots[slot_of(key)].get(key)
 
     def stamp_of(self, key: bytes) -> int:
-        """Return a record's stamp, 0 where the key is not held."""
+        """Return a record's stamp, or 0 if the key is missing."""
         record = self.record(key)
         return 0 if record is None else record[2]
 
     def deadline(self, key: bytes) -> int | None:
-        """Return a record's deadline (0: none), None where the key is not held."""
+        """Return a record's deadline (0 for none), or None if the key is missing."""
         record = self.record(key)
         return None if record is None else record[1]
 
     def size_of(self, key: bytes) -> int:
-        """Return about what a record takes of memory, in bytes, 0 where the key is not held."""
+        """Return a record's approximate memory use in bytes, or 0 if the key is missing."""
         use = self._uses.get(key)
         return 0 if use is None else use.size
 
@@ -226,17 +225,17 @@ class Table:
             self.use(key)
             self.used_bytes -= self.size_of(key)
         self._set(slot, key, (value, deadline, stamp))
-        # It is measured once: a value may change in place.
+        # The size is stored, because the value may later change in place.
         self._uses[key].size = RECORD_BYTES + len(key) + (len(value) if type(value) is bytes else measured(value))
         self.used_bytes += self.size_of(key)
         return new
 
     def patch(self, key: bytes, at: int, piece: bytes) -> int:
-        """Write a piece into a long string where it lies; return how long that is then, or -1 where it cannot be done, as here."""
+        """Overwrite part of a large string in place. Returns its new length, or -1 if unsupported, as it always is here."""
         return -1
 
     def retime(self, key: bytes, deadline: int, stamp: int) -> None:
-        """Give a record that is held another deadline, and the stamp of that change."""
+        """Set the deadline and stamp of an existing record."""
         slot = slot_of(key)
         self._set(slot, key, (self._slots[slot][key][0], deadline, stamp))
 
@@ -256,7 +255,7 @@ class Table:
                 heapify(self._deadlines)
 
     def delete(self, key: bytes) -> bool:
-        """Remove a record; return whether the key was held."""
+        """Remove a record. Returns whether it existed."""
         use = self._uses.pop(key, None)
         if use is None:
             return False
@@ -266,16 +265,16 @@ class Table:
         if records.pop(key)[1]:
             self._expiring.remove(key)
         if not records:
-            # An emptied dictionary keeps its room.
+            # An emptied dict keeps its memory.
             del self._slots[slot]
         self._all.remove(key)
         self._versions[slot] += 1
         return True
 
-    # Use
+    # Access tracking
 
     def use(self, key: bytes) -> None:
-        """Count a record as used."""
+        """Count an access to a record."""
         use = self._uses.get(key)
         if use is not None:
             if self.counts_uses:
@@ -285,23 +284,23 @@ class Table:
             use.last_ms = self.now_ms
 
     def idle_ticks(self, key: bytes) -> int:
-        """Return the time since a record was last used, in units of 64 ms."""
+        """Return the time since the record's last access, in units of 64 ms."""
         use = self._uses.get(key)
         return 0 if use is None else max(0, self.now_ms // TICK_MS - use.last_ms // TICK_MS)
 
     def frequency(self, key: bytes) -> int:
-        """Return how often a record is used, 0 to 255, on a logarithmic scale; each minute without a use takes one away."""
+        """Return the logarithmic LFU counter, 0 to 255. It decays by one per idle minute."""
         use = self._uses.get(key)
         if use is None:
             return 0
         return max(0, use.times - max(0, self.now_ms // MS_PER_MINUTE - use.last_ms // MS_PER_MINUTE))
 
     def place_of(self, key: bytes) -> int:
-        """Return the address of a record; 0 where the key is not held."""
+        """Return the address of a record, or 0 if the key is missing."""
         return id(self._uses[key]) if key in self._uses else 0
 
     def set_use(self, key: bytes, idle_ticks: int, frequency: int) -> None:
-        """Have a record be as one that was last used so long ago, or, where uses are counted, so often."""
+        """Set a record's LFU counter if accesses are counted, otherwise its idle time."""
         use = self._uses.get(key)
         if use is not None and self.counts_uses:
             use.last_ms, use.times = self.now_ms, frequency
@@ -315,11 +314,11 @@ class Table:
         return bytearray(bool(self._slots.get(slot)) for slot in range(SLOTS))
 
     def count_in(self, slot: int) -> int:
-        """Return how many records a slot holds."""
+        """Return the number of records in a slot."""
         return len(self._slots[slot])
 
     def volatile_in(self, slot: int) -> int:
-        """Return how many records of a slot have a deadline."""
+        """Return the number of records with a deadline in a slot."""
         return sum(deadline != 0 for _, deadline, _ in self._slots[slot].values())
 
     def decode(self, value: bytes) -> Any:
@@ -327,20 +326,20 @@ class Table:
         return decoded(value)
 
     def count_among(self, owned: Sequence[int]) -> int:
-        """Return how many records the slots hold that have a 1 there."""
+        """Return the number of records in the slots marked 1."""
         return sum(len(records) for slot, records in self._slots.items() if owned[slot])
 
     @property
     def changes(self) -> int:
-        """A number that is another one after each change of any slot."""
+        """A counter that changes whenever any slot changes."""
         return sum(self._versions.values())
 
     def version(self, slot: int) -> int:
-        """Return a number that is another one after each change of a slot."""
+        """Return a counter that changes whenever the slot changes."""
         return self._versions[slot]
 
     def keys(self, slot: int, now_ms: int = 0) -> list[bytes]:
-        """Return the keys of a slot; with a time, those alone whose deadline has not passed by then."""
+        """Return the keys of a slot. With ``now_ms``, keys that have expired by then are omitted."""
         return [key for key, (_, deadline, _) in self._slots[slot].items() if not (now_ms and deadline and deadline <= now_ms)]
 
     def stamps(self, slot: int) -> list[tuple[int, int]]:
@@ -348,7 +347,10 @@ class Table:
         return [(xxh64_intdigest(key), stamp) for key, (_, _, stamp) in self._slots[slot].items()]
 
     def digest(self, slot: int, now_ms: int) -> tuple[int, int, int]:
-        """Return a slot's sum of xxh64(stamp and key), and from when until when it holds. ``now_ms`` 0 includes expired keys."""
+        """Return a slot's sum of xxh64(stamp and key) and the time range in which it is valid.
+
+        ``now_ms`` 0 includes expired keys.
+        """
         total, since, until = 0, 0, NEVER
         for key, (_, deadline, stamp) in self._slots[slot].items():
             if now_ms and deadline and deadline <= now_ms:
@@ -359,7 +361,7 @@ class Table:
             total += xxh64_intdigest(stamp.to_bytes(16, "big") + key)
         return total & ORIGIN_MASK, since, until
 
-    # Chance
+    # Random sampling
 
     def sample(self, count: int, expiring: bool = False, owned: Sequence[int] | None = None) -> list[bytes]:
         """Return ``count`` random keys, each with about the same probability, or all if there are fewer.
@@ -372,41 +374,41 @@ class Table:
 
     @property
     def soonest(self) -> int:
-        """No deadline is earlier."""
+        """Lower bound of all deadlines."""
         return self._deadlines[0][0] if self._deadlines else NEVER
 
     def expire(self, limit: int, named: bool) -> tuple[int, int, list[tuple[bytes, int]] | None]:
         """Remove up to ``limit`` expired records.
 
-        Returns how many were looked at, how many were removed, and with ``named`` the key and stamp of each. If none was looked at,
-        nothing is due.
+        Returns the number checked, the number removed and, with ``named``, the key and stamp of each. If none was checked, nothing
+        is due.
         """
         deadlines = self._deadlines
-        late: list[tuple[bytes, int]] = []
-        while deadlines and deadlines[0][0] <= self.now_ms and len(late) < limit:
+        expired: list[tuple[bytes, int]] = []
+        while deadlines and deadlines[0][0] <= self.now_ms and len(expired) < limit:
             deadline, key = heappop(deadlines)
             if self.deadline(key) == deadline:
-                late.append((key, self.stamp_of(key)))
+                expired.append((key, self.stamp_of(key)))
                 self.delete(key)
-        return len(late), len(late), late if named else None
+        return len(expired), len(expired), expired if named else None
 
     def due(self, limit: int, owned: Sequence[int] | None = None) -> list[bytes]:
-        """Return keys whose deadline has passed, of the slots that are ``owned``; they stay."""
+        """Return expired keys of the ``owned`` slots without removing them."""
         deadlines = self._deadlines
         while deadlines and self.deadline(deadlines[0][1]) != deadlines[0][0]:
             heappop(deadlines)
         if self.soonest > self.now_ms:
             return []
-        late = (row[0] for row in self._rows() if row[2] and row[2] <= self.now_ms)
-        return list(islice((key for key in late if owned is None or owned[slot_of(key)]), limit))
+        expired = (row[0] for row in self._rows() if row[2] and row[2] <= self.now_ms)
+        return list(islice((key for key in expired if owned is None or owned[slot_of(key)]), limit))
 
-    # All of it
+    # Whole table
 
     def _rows(self) -> Iterator[Row]:
         return ((key, *record) for _, records in sorted(self._slots.items()) for key, record in records.items())
 
     def freeze(self) -> Frozen:
-        """Return a copy of the records as of now."""
+        """Return a snapshot of the records."""
         return Frozen([(key, type_of(value).copy(value), *rest) for key, value, *rest in self._rows()])
 
     def empty(self) -> None:
@@ -419,18 +421,18 @@ class Table:
             self.delete(key)
 
     def adopt(self, other: Table) -> None:
-        """Take the records of another table in the place of one's own."""
+        """Replace the records with those of another table."""
         for name in _RECORDS:
             setattr(self, name, getattr(other, name))
         for slot in range(SLOTS):
             self._versions[slot] += 1
 
     def exchange(self, other: Table) -> None:
-        """Exchange the records of two tables, with all that is known of them."""
+        """Swap the records of two tables, including their metadata."""
         for name in (*_RECORDS, "_versions"):
-            held = getattr(self, name)
+            mine = getattr(self, name)
             setattr(self, name, getattr(other, name))
-            setattr(other, name, held)
+            setattr(other, name, mine)
         self.observe(other.stamp)
         other.observe(self.stamp)
 
@@ -440,5 +442,5 @@ class Table:
             self.delete(key)
 
     def release(self, limit: int) -> bool:
-        """Free some of what was removed; False where there is nothing to do: here Python sees to that."""
+        """Free some memory of removed records. Always returns False here, because Python frees them at once."""
         return False

@@ -1,9 +1,9 @@
-"""The stamps of deleted keys, so that an older copy from elsewhere cannot bring a key back (consistency.md, rules 7 and 11).
+"""Tombstones: the stamps of deleted keys, which stop older copies from resurrecting them (consistency.md, rules 7 and 11).
 
-A tombstone goes when all replicas of its slot have it (`collect_slot`), or with age. There is a bound, too. Near it, the oldest of
-a slot become its *floor*: a record at or under it for a key that is not held is one that was deleted. That is so only where all
-replicas hold everything up to that stamp, which `slot_in_sync` tells. Tombstones of other slots stay until the bound itself is
-reached; what is dropped there is counted as lost, for a copy that did not hear of it may bring its key back.
+A tombstone is removed when all replicas of its slot have it (`collect_slot`), or by age. Their number is also limited. Near the
+limit, a slot's oldest tombstones are folded into its *floor*: a received record at or below the floor whose key is missing counts
+as deleted. This is safe only if all replicas are in sync up to that stamp (`slot_in_sync`). Tombstones of other slots stay until
+the limit is reached. Those dropped then are counted as lost, because a replica that missed the deletion may resurrect the key.
 """
 
 from __future__ import annotations
@@ -20,31 +20,31 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container
 
 _ORDER_BYTES: Final = STAMP_BYTES + 64 + 8
-"""A stamp, the pair of it and its key, and the pair's place in the order."""
+"""Size of a stamp, its (key, stamp) tuple and the tuple's queue entry."""
 
 _MARK_BYTES: Final = STAMP_BYTES + 80
-"""What is remembered of a slot: a stamp and its place in a dictionary."""
+"""Size of a per-slot stamp and its dict entry."""
 
 _EVICTED_BYTES: Final = 64
-"""A key's place in a set."""
+"""Size of a set entry."""
 
 _STEP_COUNT: Final = 64
 _STALE_SLACK_COUNT: Final = 64
 
 _NEAR_SHARE: Final = 8
-"""The bound is near when less than an eighth of it is left; then each burial looks at eight, which is all before it is reached."""
+"""The limit is near when less than 1/8 of it is left. Each insertion then sweeps 8 entries, covering all before the limit."""
 
-_NOTHING: Final[dict[bytes, int]] = {}
+_EMPTY: Final[dict[bytes, int]] = {}
 
 
 class Tombstones:
-    """Deleted keys and when they were deleted, at most ``limit`` of them; at the limit the oldest goes."""
+    """Deleted keys and their deletion stamps. At ``limit`` entries, the oldest is dropped."""
 
     __slots__ = (
         "_aged",
-        "_levels",
         "_near",
         "_recent",
+        "_synced",
         "by_slot",
         "count",
         "evicted",
@@ -57,58 +57,58 @@ class Tombstones:
     )
 
     def __init__(self, limit: int, ttl_ms: int) -> None:
-        self.limit = limit  # how many to hold
-        self.ttl_ms = ttl_ms  # how long one is kept, in milliseconds
+        self.limit = limit  # maximum number of tombstones
+        self.ttl_ms = ttl_ms  # how long a tombstone is kept
         self.count = 0
-        self.used_bytes = 0  # about what they take of memory
-        self.lost = 0  # how many were dropped before anybody could know that all replicas have them
-        self.floors: dict[int, int] = {}  # by slot, the stamp at or under which a key that is not held was deleted
-        # Whether the oldest of a slot become its floor near the bound; else they are forgotten then. So it is where a key that is
-        # not held may still exist elsewhere: in the storage tier.
+        self.used_bytes = 0  # approximate memory use
+        self.lost = 0  # number dropped before all replicas were known to have them
+        self.floors: dict[int, int] = {}  # by slot, the stamp at or below which a missing key counts as deleted
+        # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
+        # a key that is missing from memory may still exist.
         self.raises_floors = True
-        self.evicted: set[bytes] = set()  # the keys among them that were evicted and not deleted: the storage tier has them
+        self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
         self._near = limit - limit // _NEAR_SHARE
-        # By slot, the stamp up to which all its replicas hold everything.
-        self._levels: dict[int, int] = {}
-        self.by_slot: dict[int, dict[bytes, int]] = {}  # never replaced: the compiled table looks whether it is empty
-        # (key, stamp) in the order of burial, oldest first: all of `_aged`, then `_recent`. An entry whose stamp is no longer its
-        # key's is stale. A sweep moves what is not from the one to the other, so that keys that are deleted again and again
-        # fill no memory and push out no others.
+        # By slot, the stamp up to which all its replicas are in sync.
+        self._synced: dict[int, int] = {}
+        self.by_slot: dict[int, dict[bytes, int]] = {}  # never rebound: the compiled table checks whether it is empty
+        # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
+        # sweep moves live entries from one queue to the other and drops stale ones, so that repeatedly deleted keys neither fill
+        # memory nor displace other tombstones.
         self._aged: deque[tuple[bytes, int]] = deque()
         self._recent: deque[tuple[bytes, int]] = deque()
 
     def get(self, slot: int, key: bytes) -> int:
-        """Return the stamp under which a key of a slot was deleted, 0 where it was not."""
-        return self.by_slot.get(slot, _NOTHING).get(key, 0)
+        """Return the stamp of the key's deletion, or 0."""
+        return self.by_slot.get(slot, _EMPTY).get(key, 0)
 
     def of_slot(self, slot: int) -> dict[bytes, int]:
-        """Return the deleted keys of a slot and their stamps; not to be changed."""
-        return self.by_slot.get(slot, _NOTHING)
+        """Return the deleted keys of a slot and their stamps. The caller must not modify the result."""
+        return self.by_slot.get(slot, _EMPTY)
 
     def slots(self) -> list[int]:
-        """Return the slots of which keys were deleted."""
+        """Return the slots that have tombstones."""
         return list(self.by_slot)
 
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
-        """Remember that ``key`` was deleted, or evicted, under ``stamp``; an older tombstone of the key is replaced."""
+        """Add a tombstone for a deleted or evicted key, replacing any older one."""
         if evicted:
             if key not in self.evicted:
                 self.evicted.add(key)
                 self.used_bytes += _EVICTED_BYTES
         elif self.evicted:
-            self._not_evicted(key)
-        buried = self.by_slot.get(slot)
-        if buried is None:
-            buried = self.by_slot[slot] = {}
+            self._unmark_evicted(key)
+        stamps = self.by_slot.get(slot)
+        if stamps is None:
+            stamps = self.by_slot[slot] = {}
             before = -COLLECTED_BYTES
         else:
-            before = buried.__sizeof__()
-        held = len(buried)
-        buried[key] = stamp
-        self.count += len(buried) - held
+            before = stamps.__sizeof__()
+        old_count = len(stamps)
+        stamps[key] = stamp
+        self.count += len(stamps) - old_count
         self._recent.append((key, stamp))
-        self.used_bytes += buried.__sizeof__() - before + bytes_cost(len(key)) + _ORDER_BYTES
-        # A bounded number of steps: many stale entries may lie before the oldest that counts.
+        self.used_bytes += stamps.__sizeof__() - before + bytes_cost(len(key)) + _ORDER_BYTES
+        # Limit the steps: many stale entries may precede the oldest live one.
         for _ in range(_STEP_COUNT):
             if self.count <= self.limit:
                 break
@@ -121,18 +121,18 @@ class Tombstones:
             self._sweep_one()
 
     def discard(self, slot: int, key: bytes) -> None:
-        """Forget ``key``: it was written again."""
-        if key in self.by_slot.get(slot, _NOTHING):
+        """Remove the tombstone of a key that was written again."""
+        if key in self.by_slot.get(slot, _EMPTY):
             self._forget(slot, key)
 
     def collect(self, until: int, out_of_time: Callable[[], bool]) -> None:
-        """Drop the oldest while they are stale or their stamps are at or under ``until``, until ``out_of_time()``."""
+        """Drop the oldest entries while they are stale or at or below the stamp ``until``. Stops at ``out_of_time()``."""
         for step in count(1):
             order = self._aged or self._recent
             if not order:
                 return
             key, stamp = order[0]
-            if stamp > until and self.by_slot.get(slot_of(key), _NOTHING).get(key) == stamp:
+            if stamp > until and self.by_slot.get(slot_of(key), _EMPTY).get(key) == stamp:
                 break
             self._drop_oldest(until)
             if not step % _STEP_COUNT and out_of_time():
@@ -145,86 +145,86 @@ class Tombstones:
                 return
 
     def collect_slot(self, slot: int, stamp: int) -> None:
-        """Forget the tombstones of a slot at or under ``stamp``: all its replicas have them."""
-        buried = self.by_slot.get(slot)
-        if buried is None:
+        """Drop a slot's tombstones at or below ``stamp``, which all its replicas have."""
+        stamps = self.by_slot.get(slot)
+        if stamps is None:
             return
-        # Made anew, for a dictionary that shrinks keeps its table.
-        kept = {key: each for key, each in buried.items() if each > stamp}
-        self.count -= len(buried) - len(kept)
-        self.used_bytes -= getsizeof(buried)
+        # Rebuild the dict, because deleting entries does not shrink it.
+        remaining = {key: each for key, each in stamps.items() if each > stamp}
+        self.count -= len(stamps) - len(remaining)
+        self.used_bytes -= getsizeof(stamps)
         if self.evicted:
-            for key in buried.keys() - kept.keys():
-                self._not_evicted(key)
-        if kept:
-            self.by_slot[slot] = kept
-            self.used_bytes += getsizeof(kept)
+            for key in stamps.keys() - remaining.keys():
+                self._unmark_evicted(key)
+        if remaining:
+            self.by_slot[slot] = remaining
+            self.used_bytes += getsizeof(remaining)
         else:
             del self.by_slot[slot]
 
     def slot_in_sync(self, slot: int, stamp: int) -> None:
-        """Hear that all replicas of a slot hold everything up to ``stamp``."""
-        level = self._levels.get(slot)
-        if level is None:
+        """Record that all replicas of a slot are in sync up to ``stamp``."""
+        synced = self._synced.get(slot)
+        if synced is None:
             self.used_bytes += _MARK_BYTES
-        elif stamp <= level:
+        elif stamp <= synced:
             return
-        self._levels[slot] = stamp
+        self._synced[slot] = stamp
 
     def drop_slot(self, slot: int) -> None:
-        """Forget everything of a slot: it is no longer held."""
-        buried = self.by_slot.pop(slot, None)
-        if buried is not None:
-            self.count -= len(buried)
-            self.used_bytes -= getsizeof(buried)
+        """Drop all state of a slot that this node no longer holds."""
+        stamps = self.by_slot.pop(slot, None)
+        if stamps is not None:
+            self.count -= len(stamps)
+            self.used_bytes -= getsizeof(stamps)
             if self.evicted:
-                for key in buried:
-                    self._not_evicted(key)
-        for marks in (self._levels, self.floors):
+                for key in stamps:
+                    self._unmark_evicted(key)
+        for marks in (self._synced, self.floors):
             if marks.pop(slot, None) is not None:
                 self.used_bytes -= _MARK_BYTES
 
     def forget_marks_above(self, limit: int) -> None:
-        """Forget what is known of the replicas of slots for which that goes beyond a stamp."""
-        for marks in (self._levels, self.floors):
+        """Drop the per-slot sync stamps and floors that are above ``limit``."""
+        for marks in (self._synced, self.floors):
             for slot in [slot for slot, stamp in marks.items() if stamp > limit]:
                 del marks[slot]
                 self.used_bytes -= _MARK_BYTES
 
     def clear(self) -> None:
-        """Forget everything: the store begins anew."""
+        """Drop all state."""
         self.count = self.used_bytes = 0
-        for held in (self._levels, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
-            held.clear()
+        for container in (self._synced, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
+            container.clear()
 
-    def drop_some(self, untold: Container[bytes] = (), *, evicted: bool = False) -> bool:
-        """Drop a few of the oldest: in a full memory they are not worth their room.
+    def drop_some(self, unreplicated: Container[bytes] = (), *, evicted: bool = False) -> bool:
+        """Drop a few of the oldest tombstones to free memory. Returns False if none may be dropped.
 
-        Evictions in ``untold`` stay, since no other node has heard of them yet. With ``evicted`` only what is remembered of evicted
-        keys may go. Returns False if nothing may go.
+        Evictions in ``unreplicated`` are kept, since they have not been replicated yet. With ``evicted``, only eviction markers are
+        dropped.
         """
         for step in range(_STEP_COUNT):
             order = self._aged or self._recent
-            if not order or (order[0][0] in untold if order[0][0] in self.evicted else evicted):
+            if not order or (order[0][0] in unreplicated if order[0][0] in self.evicted else evicted):
                 return step > 0
             self._drop_oldest()
         return True
 
     def _drop_oldest(self, until: int = 0) -> None:
-        """Drop the oldest; at or under the stamp ``until`` its time has come."""
+        """Drop the oldest entry. It does not count as lost if its stamp is at or below ``until``."""
         order = self._aged or self._recent
         if order:
             key, stamp = order.popleft()
             self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
             slot = slot_of(key)
-            if self.by_slot.get(slot, _NOTHING).get(key) == stamp:
-                if stamp > until and not self._sink(slot, stamp):
+            if self.by_slot.get(slot, _EMPTY).get(key) == stamp:
+                if stamp > until and not self._raise_floor(slot, stamp):
                     self.lost += 1
                 self._forget(slot, key)
 
-    def _sink(self, slot: int, stamp: int) -> bool:
-        """Raise the floor of a slot to ``stamp``, where all its replicas are in sync up to that; else return False."""
-        if stamp > self._levels.get(slot, 0):
+    def _raise_floor(self, slot: int, stamp: int) -> bool:
+        """Raise the slot's floor to ``stamp`` if all its replicas are in sync up to it. Returns False if they are not."""
+        if stamp > self._synced.get(slot, 0):
             return False
         if not self.raises_floors:
             return True
@@ -242,25 +242,25 @@ class Tombstones:
                 return
         key, stamp = entry = self._recent.popleft()
         slot = slot_of(key)
-        if self.by_slot.get(slot, _NOTHING).get(key) == stamp:
-            if self.count <= self._near or not self._sink(slot, stamp):
+        if self.by_slot.get(slot, _EMPTY).get(key) == stamp:
+            if self.count <= self._near or not self._raise_floor(slot, stamp):
                 self._aged.append(entry)
                 return
             self._forget(slot, key)
         self.used_bytes -= bytes_cost(len(key)) + _ORDER_BYTES
 
     def _forget(self, slot: int, key: bytes) -> None:
-        buried = self.by_slot[slot]
-        del buried[key]
+        stamps = self.by_slot[slot]
+        del stamps[key]
         if self.evicted:
-            self._not_evicted(key)
-        if not buried:
-            # An emptied dictionary keeps its table.
-            self.used_bytes -= getsizeof(buried)
+            self._unmark_evicted(key)
+        if not stamps:
+            # An emptied dict keeps its memory.
+            self.used_bytes -= getsizeof(stamps)
             del self.by_slot[slot]
         self.count -= 1
 
-    def _not_evicted(self, key: bytes) -> None:
+    def _unmark_evicted(self, key: bytes) -> None:
         if key in self.evicted:
             self.evicted.remove(key)
             self.used_bytes -= _EVICTED_BYTES

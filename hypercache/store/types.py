@@ -1,4 +1,4 @@
-"""The types of values, under the name by which storage backends know them (`hypercache.values`)."""
+"""Re-exports the value types of `hypercache.values` under the module name that storage backends import."""
 
 from hypercache.values import STRING, Encoded, ValueType, decoded, encoded, register, type_coded, type_of
 

@@ -1,6 +1,6 @@
-"""What a store that keeps version vectors does with its records: it tells what they have seen, and takes what was decided on.
+"""Store operations on records with version vectors.
 
-`hypercache.changes.merge` compares what comes with what is held.
+`hypercache.changes.merge` compares received versions with the local ones.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ if TYPE_CHECKING:
 
 
 class Version(msgspec.Struct, frozen=True):
-    """What a store that keeps vectors knows of a key."""
+    """A key's local version in a store that keeps version vectors."""
 
-    value: bytes | None  # the value; None where the key was deleted
+    value: bytes | None  # None if the key was deleted
     deadline: int  # Unix milliseconds; 0 for none
-    stamp: int  # the stamp of the record, or of the deletion
-    vector: dict[int, int]  # by node id, the clock of its last write that this has seen
+    stamp: int  # the stamp of the record or deletion
+    vector: dict[int, int]  # node id to the clock of its last write that this version has seen
 
 
 class Versioned(Replica):
-    """Records that may have vectors; the base of `hypercache.store.Store`, which documents it."""
+    """Base class of `hypercache.store.Store` that adds version vectors."""
 
     __slots__ = ()
 
     def version(self, key: bytes) -> Version | None:
-        """Return what is known of a key, with what it has seen; None where it is neither held nor known to be deleted."""
+        """Return the key's version, or None if it has neither a record nor a tombstone."""
         slot = slot_of(key)
         record = self.record(key)
         if record is not None:
@@ -43,26 +43,26 @@ class Versioned(Replica):
         return Version(None, 0, stamp, self._seen_by(slot, key, stamp)) if stamp > self.floor else None
 
     def vector_of(self, key: bytes, stamp: int) -> dict[int, int] | None:
-        """Return what a record or a deletion has seen, by node id the clock of its last write; None where its stamp says it all."""
+        """Return the version vector of a record or deletion, or None if the stamp implies it."""
         histories = self._histories
         return histories.get(slot_of(key), key, stamp, self.now_ms) if histories is not None else None
 
     @property
     def has_vectors(self) -> bool:
-        """Whether there may be more to say of a record than its stamp does."""
+        """Whether the store keeps version vectors."""
         return self._histories is not None
 
     def vectors(self) -> FrozenVectors | None:
-        """Return the vectors as of now; what changes later does not change them. None where the store keeps none."""
+        """Return a snapshot of the version vectors, or None if the store keeps none."""
         return self._histories.freeze() if self._histories is not None else None
 
     def apply_version(
         self, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
     ) -> None:
-        """Replace what is held of a key by a later version that it was compared with (`hypercache.changes.merge`).
+        """Replace the key's local version with the result of a merge (`hypercache.changes.merge`).
 
-        ``value`` is None for a deletion. An expired version leaves a tombstone. ``vector`` maps node ids to the clocks of their
-        last writes that it has seen. ``relay`` tells the other nodes that hold the slot.
+        ``value`` is None for a deletion. An expired version leaves a tombstone. ``relay`` replicates the version to the slot's
+        other replicas.
         """
         if value is None:
             self.observe(stamp)
@@ -76,18 +76,18 @@ class Versioned(Replica):
             self.dirty[key] = 0
 
     def restore_vector(self, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
-        """Take note of what the record, or the deletion, of a key under a stamp has seen."""
+        """Store the version vector of the record or deletion with this stamp."""
         if self._histories is None:
             self._histories = Histories(self._tombstones.ttl_ms)
         self._histories.note(slot_of(key), key, stamp, vector, self.now_ms)
 
-    # Inside
+    # Internals
 
     def _seen_by(self, slot: int, key: bytes, stamp: int) -> dict[int, int]:
-        """Return what a record or a deletion has seen, its own write included."""
+        """Return the full version vector of a record or deletion, including its own write."""
         seen = self._histories.get(slot, key, stamp, self.now_ms) if self._histories is not None else None
         return {stamp & ORIGIN_MASK: stamp >> ORIGIN_BITS} if seen is None else seen
 
     def _stamp_of(self, slot: int, key: bytes) -> int:
-        """Return the stamp of a key of a slot, or of its deletion; 0 for none."""
+        """Return the stamp of the key's record or tombstone, or 0."""
         return self.table.stamp_of(key) or self._tombstones.get(slot, key)
