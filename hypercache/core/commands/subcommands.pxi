@@ -92,7 +92,7 @@ cdef bint exchange_stores(Engine engine, Argument* a, Output* out) except -1:
     if one is not other:
         one.exchange(other)
         if waiting is not None:
-            waiting.look_at(one, other)
+            waiting.recheck(one, other)
     add(out, b"+OK\r\n", 5)
     return True
 
