@@ -40,7 +40,7 @@ class AcknowledgedStamps:
         """Mark the peer's state of the key as unknown."""
         self.held.pop((store, key), None)
 
-    def is_mended(self, store: str, key: bytes, stamp: int) -> bool:
+    def was_resent(self, store: str, key: bytes, stamp: int) -> bool:
         """Return True if the peer was sent the full value since the change at ``stamp``, which it rejected."""
         found = self.held.get((store, key))
         return found is not None and found[1] >= stamp

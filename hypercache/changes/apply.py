@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from hypercache.changes.merge import VersionedStore, receive, vector_told
+from hypercache.changes.merge import VersionedStore, receive, received_vector
 from hypercache.changes.message_builder import FLUSH_COMMAND, RecordLike
 from hypercache.changes.record_batches import take_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
@@ -116,11 +116,11 @@ class TargetKeyspace(Protocol):
         """Evict until memory use is within the limits."""
         ...
 
-    def has_room_for_copy(self, store: Any) -> bool:
+    def evict_for_replica(self, store: Any) -> bool:
         """Free memory for a replica record. Returns False if its primary has to evict instead."""
         ...
 
-    def has_much_room(self, store: Any, size: int) -> bool:
+    def fits_without_eviction(self, store: Any, size: int) -> bool:
         """Return True if ``size`` bytes of replica records fit without a memory check per record."""
         ...
 
@@ -167,11 +167,11 @@ class Applier:
         if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
         limited = keyspace.maxmemory or store.maxmemory
-        if limited and message.operation in SETS and not (keyspace.has_room_for_copy if member else keyspace.make_room)(store):
+        if limited and message.operation in SETS and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
             return FULL
         if extension is not None and extension.stamp:
             return self._apply_stamped(store, message, extension, now_ms, member=member)
-        if member and store.arbiter is None:
+        if member and store.conflict_resolver is None:
             return self._apply_of_base_member(store, message, now_ms)
         # The change enters the cluster here, so it is a local write: it gets a local stamp and is sent to all members.
         operation = message.operation
@@ -188,7 +188,7 @@ class Applier:
 
     def _apply_batch(self, message: ReplicateData, now_ms: int) -> ReplicateResponse:
         """Apply a message that carries a batch of records."""
-        found = self.open_run(message.store, len(message.value), now_ms)
+        found = self.open_batch(message.store, len(message.value), now_ms)
         if isinstance(found, ReplicateResponse):
             return found
         store, latest_ms, has_room = found
@@ -200,7 +200,7 @@ class Applier:
         except MalformedMessageError:
             return REFUSED
 
-    def open_run(
+    def open_batch(
         self, name: str, size: int, now_ms: int
     ) -> tuple[TargetStore, int, Callable[[Any], bool] | None] | ReplicateResponse:
         """Prepare to apply a batch of ``size`` encoded bytes (see `changes.record_batches.take_records`).
@@ -213,7 +213,7 @@ class Applier:
             return store
         keyspace = self.keyspace
         # A record needs less memory than twice its encoded size.
-        has_room = None if keyspace.has_much_room(store, 2 * size) else keyspace.has_room_for_copy
+        has_room = None if keyspace.fits_without_eviction(store, 2 * size) else keyspace.evict_for_replica
         return store, now_ms + self._skew_max_ms, has_room
 
     def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
@@ -234,7 +234,7 @@ class Applier:
         if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
         # Stores with a conflict resolver take no batches. The sender has not received the store's definition yet.
-        return store if store.arbiter is None else RETRY_LATER
+        return store if store.conflict_resolver is None else RETRY_LATER
 
     def apply_records(self, message: SlotRecords, now_ms: int, first: int = 0) -> ReplicateResponse:
         """Apply a member's batch of records and deletions, and return the response.
@@ -256,7 +256,7 @@ class Applier:
                 return RETRY_LATER
             if value is None:
                 applied = store.apply_delete(record.key, stamp, evicted=record.kind == EVICTED)
-            elif limited and not keyspace.has_room_for_copy(store):
+            elif limited and not keyspace.evict_for_replica(store):
                 return FULL
             else:
                 applied = store.apply_put(record.key, value, record.deadline, stamp)
@@ -292,7 +292,7 @@ class Applier:
         key = message.key
         # The TTL counts from the stamp and is never recomputed (rule 9).
         deadline = deadline_of(message.ttl, stamp)
-        if operation != _APPLY and (store.arbiter is not None or _has_vector(extension)):
+        if operation != _APPLY and (store.conflict_resolver is not None or _has_vector(extension)):
             return _apply_versioned(store, message, extension, deadline, relay=not member)
         if operation in SETS:
             if store.apply_put(key, value_set(message), deadline, stamp, relay=not member):
@@ -320,9 +320,9 @@ class Applier:
         self, store: TargetStore, message: ReplicateData, deadline: int, stamp: int, follows: int
     ) -> ReplicateResponse:
         """Apply a delta if the local record is its base. Otherwise RETRY_LATER makes the sender send the full value."""
-        if self.replay is None or store.arbiter is not None:
+        if self.replay is None or store.conflict_resolver is not None:
             return RETRY_LATER
-        if (self.keyspace.maxmemory or store.maxmemory) and not self.keyspace.has_room_for_copy(store):
+        if (self.keyspace.maxmemory or store.maxmemory) and not self.keyspace.evict_for_replica(store):
             return FULL
         applied = store.apply_commands(message.key, message.value, deadline, stamp, follows, self.replay)
         if applied:
@@ -347,10 +347,10 @@ def _apply_versioned(
 ) -> ReplicateResponse:
     """Apply a change to a store that keeps version vectors."""
     operation, more = message.operation, extension.more
-    if store.arbiter is None or operation == _EXPIRE:
+    if store.conflict_resolver is None or operation == _EXPIRE:
         # Either this node lacks the store's definition so far, or it needs the full record, which the retry carries.
         return RETRY_LATER
-    vector = vector_told(extension.stamp, more.version_vector if more is not None else None)
+    vector = received_vector(extension.stamp, more.version_vector if more is not None else None)
     if vector is None or (operation != _DELETE and operation not in SETS):
         return REFUSED
     value = value_set(message) if operation != _DELETE else None

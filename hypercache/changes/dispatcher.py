@@ -25,7 +25,7 @@ class Sink:
     `flushed`.
     """
 
-    def minds(self, store: Store) -> bool:
+    def wants_changes(self, store: Store) -> bool:
         """Return True if this sink needs the store's changed keys."""
         return True
 
@@ -53,7 +53,7 @@ class Sink:
     def correcting(self, store: Store, limit: int) -> None:
         """Called before a clock correction removes the stamps above ``limit``. Rewritten keys are reported by `changed`."""
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Called at the end of the reactor iteration, after all of its changes were reported."""
 
 
@@ -64,9 +64,9 @@ class Changes:
 
     Attributes:
         active: whether journaling is on.
-        awaited: returns True if a sink needs its `Sink.turned` call even without changes. `poke` always causes one.
-        halfway: returns True while a script is paused mid-run. Its writes are held back if possible, so that sinks get all of them
-            or none. The owner of this callback calls `poke` when the script ends.
+        awaited: returns True if a sink needs its `Sink.on_iteration_end` call even without changes. `poke` always causes one.
+        script_suspended: returns True while a script is paused mid-run. Its writes are held back if possible, so that sinks get all
+            of them or none. The owner of this callback calls `poke` when the script ends.
         plans: cache for sinks that read journals directly. `poke` and `drain` clear it.
     """
 
@@ -79,13 +79,13 @@ class Changes:
         self._floors: dict[str, int] = {}
         self._scheduled = False
         self._closed = False
-        # True if the sinks received changes since their last `Sink.turned` call.
+        # True if the sinks received changes since their last `Sink.on_iteration_end` call.
         self._reported = False
         self.active = False
         # Set while a command's changes are dispatched: the link to the node that invalidates these keys for its own clients.
-        self.told_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
+        self.invalidated_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self.awaited: Callable[[], object] = _never
-        self.halfway: Callable[[], bool] = _never
+        self.script_suspended: Callable[[], bool] = _never
         self.plans: dict[Any, Any] = {}
 
     def add(self, sink: Sink, *, received: bool = True, lapsed: bool = False) -> None:
@@ -127,11 +127,11 @@ class Changes:
             self._before_flush, received=bool(self._received_sinks), lapsed=bool(self._invalidation_sinks)
         )
 
-    def is_left_to(self, sink: Sink, store: Store) -> bool:
+    def is_sole_reader(self, sink: Sink, store: Store) -> bool:
         """Return True if ``sink`` may read the store's journal directly: no other sink needs it and no dispatch is pending."""
         if self._scheduled or self._reported or self._invalidation_sinks:
             return False
-        return not any(each is not sink and each.minds(store) for each in self._sinks)
+        return not any(each is not sink and each.wants_changes(store) for each in self._sinks)
 
     def look(self) -> None:
         """Schedule a dispatch for the end of this reactor iteration if anything changed."""
@@ -142,7 +142,7 @@ class Changes:
         ):
             self.poke()
 
-    def look_at_logged(self) -> None:
+    def check_logged(self) -> None:
         """Schedule a dispatch after Raft entries were applied, if a sink subscribes to such changes."""
         if self._invalidation_sinks:
             self.poke()
@@ -154,7 +154,7 @@ class Changes:
         return False
 
     def poke(self) -> None:
-        """Schedule a dispatch, including `Sink.turned`, for the end of this reactor iteration."""
+        """Schedule a dispatch, including `Sink.on_iteration_end`, for the end of this reactor iteration."""
         if self.active and not self._scheduled:
             self._scheduled = True
             self.plans.clear()
@@ -169,7 +169,7 @@ class Changes:
         if not self.active or self._closed:
             return
         self.plans.clear()
-        include_local = halves or not self.halfway()
+        include_local = halves or not self.script_suspended()
         for store in list(self._keyspace.stores.values()):
             if store.floor != self._floors.get(store.name, 0):
                 self._floors[store.name] = store.floor
@@ -216,7 +216,7 @@ class Changes:
         self.drain(halves=False)
         self._reported = False
         for sink in self._sinks:
-            sink.turned()
+            sink.on_iteration_end()
 
     def _before_flush(self, store: Store) -> None:
         # Report earlier changes before the flush.

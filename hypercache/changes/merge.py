@@ -46,7 +46,7 @@ class VersionedStore(Protocol):
     name: str
     floor: int
     now_ms: int
-    arbiter: Any
+    conflict_resolver: Any
 
     def version(self, key: bytes) -> HeldVersion | None:
         """Return the local version of a key."""
@@ -63,7 +63,7 @@ class VersionedStore(Protocol):
         ...
 
 
-class Arbiter:
+class ConflictResolver:
     """Resolves concurrent writes in one store by calling a resolver plug-in. Never raises.
 
     Args:
@@ -128,13 +128,13 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
             store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
         return
     local = Version(known.value, known.deadline, known.stamp, known.vector)
-    winner = decide(local, told, lambda earlier, later: store.arbiter.resolve(store.name, key, earlier, later))
+    winner = decide(local, told, lambda earlier, later: store.conflict_resolver.resolve(store.name, key, earlier, later))
     if winner is not local:
         is_new = winner is not told
         store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=relay or is_new)
 
 
-def vector_told(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int, int] | None:
+def received_vector(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int, int] | None:
     """Return the version vector of a received change, or None if it is invalid.
 
     Args:

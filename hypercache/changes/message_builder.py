@@ -28,8 +28,8 @@ _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 SET_KEPT: Final = int(Operation.SET_KEPT)
-AMEND: Final = -_APPLY
-"""The `Framed.operation` of a delta: an APPLY that changes one key."""
+DELTA_APPLY: Final = -_APPLY
+"""The `EncodedRequest.operation` of a delta: an APPLY that changes one key."""
 
 
 class RecordLike(Protocol):
@@ -69,7 +69,7 @@ class SourceStore(Protocol):
 
     name: str
     floor: int
-    arbiter: Any
+    conflict_resolver: Any
 
     @property
     def operation_log(self) -> OperationLogLike:
@@ -110,7 +110,7 @@ class SourceStore(Protocol):
         ...
 
 
-class Framed(NamedTuple):
+class EncodedRequest(NamedTuple):
     """An encoded request.
 
     Attributes:
@@ -134,7 +134,7 @@ class Framed(NamedTuple):
         return len(self.payload) >= AMENDED_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
 
-class Framer:
+class RequestBuilder:
     """Builds the replication requests for one peer.
 
     Args:
@@ -154,10 +154,10 @@ class Framer:
         self.oversized = 0
         self.reference_to: Callable[[bytes], bytes | None] | None = None
 
-    def floor(self, store: SourceStore, number: int) -> Framed:
+    def floor(self, store: SourceStore, number: int) -> EncodedRequest:
         """Return the request that replicates a store's floor. For extended peers only."""
         message = ReplicateData(_APPLY, 0, store.name, b"", FLUSH_COMMAND)
-        return Framed(_APPLY, store.floor, stamped_head(number, store.floor) + message.encode_payload())
+        return EncodedRequest(_APPLY, store.floor, stamped_head(number, store.floor) + message.encode_payload())
 
     def change(
         self,
@@ -170,7 +170,7 @@ class Framer:
         stream: int = 0,
         trace: Trace | None = None,
         stands: int = 0,
-    ) -> Framed | None:
+    ) -> EncodedRequest | None:
         """Return the request that replicates a key, or None if there is nothing to send.
 
         Args:
@@ -197,7 +197,9 @@ class Framer:
             if commands is not None:
                 message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encode_command, commands)))
                 if len(message.value) < record.size // 2:
-                    return self._encode_request(store, message, stamp, stands, number, stream, trace)._replace(operation=AMEND)
+                    return self._encode_request(store, message, stamp, stands, number, stream, trace)._replace(
+                        operation=DELTA_APPLY
+                    )
         if follows:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:
@@ -215,7 +217,7 @@ class Framer:
 
     def _deletion(
         self, store: SourceStore, key: bytes, change: Change, number: int, stream: int, trace: Trace | None
-    ) -> Framed | None:
+    ) -> EncodedRequest | None:
         """Return the deletion request for a missing key."""
         stamp, evicted = deletion_of(store, key, change, extended=self.extended)
         if not stamp:
@@ -226,10 +228,10 @@ class Framer:
 
     def _encode_request(
         self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, number: int, stream: int, trace: Trace | None
-    ) -> Framed:
+    ) -> EncodedRequest:
         if not self.extended:
-            return Framed(message.operation, 0, message.encode_frame())
-        vector = store.vector_of(message.key, stamp) if store.arbiter is not None else None
+            return EncodedRequest(message.operation, 0, message.encode_frame())
+        vector = store.vector_of(message.key, stamp) if store.conflict_resolver is not None else None
         if not follows and trace is None and vector is None:
             head = stamped_head(number, stamp, stream)
         else:
@@ -239,13 +241,13 @@ class Framer:
                 # Drop the trace so that the record fits.
                 head = encode_extension(Extension(number, stream=stream, stamp=stamp, more=more), b"")
         if len(message.value) > TRANSFER_PART_BYTES:
-            return Framed(message.operation, stamp, Pieces(head, *message.encode_pieces()))
-        return Framed(message.operation, stamp, head + message.encode_payload())
+            return EncodedRequest(message.operation, stamp, Pieces(head, *message.encode_pieces()))
+        return EncodedRequest(message.operation, stamp, head + message.encode_payload())
 
 
-def records_request(store: str, batch: bytes, number: int) -> Framed:
+def records_request(store: str, batch: bytes, number: int) -> EncodedRequest:
     """Return the request that sends an encoded SlotRecords batch to an extended peer."""
-    return Framed(_RECORDS, 0, request_head(number) + ReplicateData(_RECORDS, 0, store, b"", batch).encode_payload())
+    return EncodedRequest(_RECORDS, 0, request_head(number) + ReplicateData(_RECORDS, 0, store, b"", batch).encode_payload())
 
 
 def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: bool = True) -> tuple[int, bool]:

@@ -33,7 +33,7 @@ COPIED = Change(0, 0, 0)
 """Marks a key of a full copy. Nothing is sent if the key is gone."""
 
 
-class Alike(msgspec.Struct, frozen=True):
+class KeyBatch(msgspec.Struct, frozen=True):
     """Keys that share one `Change`. Iterates as (key, change) pairs, like a batch from an outbox."""
 
     keys: list[bytes]
@@ -85,7 +85,7 @@ class Outbox(Generic[Group]):
         return self.count
 
     @property
-    def is_crowded(self) -> bool:
+    def is_backlogged(self) -> bool:
         """Whether it is more than half full."""
         return 2 * self.count > self.limit
 
@@ -138,7 +138,7 @@ class Outbox(Generic[Group]):
             self._taking = iter(generation.items())
             self._current_count = len(generation)
 
-    def pop_run(self, max_count: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
+    def pop_batch(self, max_count: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
         """Remove up to ``max_count`` keys of one group. Returns (group, [(key, change)]), or None if the outbox is empty."""
         first = self.pop()
         if first is None:

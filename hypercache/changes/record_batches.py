@@ -53,7 +53,7 @@ def tell_records(
             store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of
         )
         return result
-    return tell_in_python(store, keys, start, acknowledged)
+    return encode_batch_in_python(store, keys, start, acknowledged)
 
 
 def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change) -> tuple[bytes, list[bytes], list[bytes], int]:
@@ -74,11 +74,11 @@ def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change)
             store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of
         )
         return result
-    payload, batch, individual, end = tell_in_python(store, [(key, change) for key in keys[start:]], 0, ())
+    payload, batch, individual, end = encode_batch_in_python(store, [(key, change) for key in keys[start:]], 0, ())
     return payload, [key for key, _ in batch], [key for key, _ in individual], start + end
 
 
-def tell_in_python(
+def encode_batch_in_python(
     store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
 ) -> tuple[bytes, Keys, Keys, int]:
     """Pure Python version of `tell_records`, for any store."""
@@ -126,7 +126,7 @@ def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[An
     return applied
 
 
-def take_later(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
+def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
     """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
     if not COMPILED or max([len(each.value) for each in records], default=0) >= AMENDED_VALUE_MIN_BYTES:
         return 0

@@ -16,7 +16,7 @@ from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
 from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
 from hypercache.raft_stores.stores import dropped_log
-from hypercache.replication.resolvers import Arbiters
+from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store import EvictionPolicy, Keyspace, Store, policy_named
@@ -45,9 +45,9 @@ class ClusterStores:
         keyspace: Keyspace,
         policies: Mapping[str, EvictionPolicy],
         clock: Any,
-        arbiters: Arbiters | None = None,
+        resolver_registry: ConflictResolvers | None = None,
     ) -> None:
-        self._arbiters = Arbiters({}, clock) if arbiters is None else arbiters
+        self._resolvers = ConflictResolvers({}, clock) if resolver_registry is None else resolver_registry
         self._log = log
         self._clock = clock
         self._machine = machine
@@ -74,7 +74,7 @@ class ClusterStores:
         resolver = ""
         if request.conflict == VERSION_VECTOR:
             resolver = request.resolver or LaterStamp.name
-            refusal = self._arbiters.refusal(resolver)
+            refusal = self._resolvers.refusal(resolver)
             if refusal:
                 self._clock.callLater(0, done, error(f"ERR {refusal}"))
                 return
@@ -106,11 +106,11 @@ class ClusterStores:
         if store is None:
             return StoreFacts(request, 0, 0, 0)
         facts = StoreFacts(request, len(store), store.volatile, store.used_bytes())
-        arbiter = store.arbiter
-        if arbiter is None:
+        resolver = store.conflict_resolver
+        if resolver is None:
             return facts
         return msgspec.structs.replace(
-            facts, conflicts=arbiter.conflicts, resolver_failures=arbiter.failures, lacks_resolver=arbiter.lacks_resolver
+            facts, conflicts=resolver.conflicts, resolver_failures=resolver.failures, lacks_resolver=resolver.lacks_resolver
         )
 
     def _propose(self, command: Command, done: Callable[[bytes], None]) -> None:
@@ -160,7 +160,7 @@ class ClusterStores:
             floor=floor,
             level=str(definition.level),
             replicas=definition.replicas,
-            arbiter=self._arbiters.of(name, definition.resolver) if definition.resolver else None,
+            conflict_resolver=self._resolvers.of(name, definition.resolver) if definition.resolver else None,
             created=definition.created_index,
         )
         if not kept:

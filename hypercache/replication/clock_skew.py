@@ -29,7 +29,7 @@ _AHEAD: Final = (
 )
 
 
-class Clocks:
+class ClockSkewMonitor:
     """Watches how far the members' clocks are from this node's.
 
     Args:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Everyone:
+class FullMesh:
     """Stands in for `hypercache.replication.ring_view.RingView` where there is no control plane.
 
     Attributes:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
 
-from hypercache.changes.merge import Arbiter
+from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.version_vectors import LaterStamp
 from hypercache.limits import REPORTS_SECONDS
 from hypercache.net.log_limiter import FloodGate
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class Arbiters:
+class ConflictResolvers:
     """Finds resolvers by name.
 
     Args:
@@ -43,7 +43,7 @@ class Arbiters:
             return f"unknown conflict resolver '{name}'; there are: {', '.join(sorted(self._resolvers))}"
         return ""
 
-    def of(self, store: str, name: str) -> Arbiter:
+    def of(self, store: str, name: str) -> ConflictResolver:
         """Return what decides for a store, by the name of its resolver; where this node has none of that name the log says so."""
         resolver = self._resolvers.get(name)
         if resolver is None:
@@ -55,7 +55,7 @@ class Arbiters:
             )
         if self._tiered:
             _log.error("store {store} keeps version vectors, which the storage tier loses with each restart", store=store)
-        return Arbiter(name, resolver, partial(self._failed, store, name), partial(self._counted, store))
+        return ConflictResolver(name, resolver, partial(self._failed, store, name), partial(self._counted, store))
 
     def _counted(self, store: str, count: int) -> None:
         """Log that there are conflicts, now and then."""

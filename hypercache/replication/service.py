@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.net.peers.handlers import ToldHandler
-from hypercache.replication.full_mesh import Everyone
-from hypercache.replication.stream.batched_acks import JointAnswers, take_answers
+from hypercache.replication.full_mesh import FullMesh
+from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.replication.sync.catch_up import CatchingUp
+from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handlers import sync_handlers
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.handover_source import HandoverSource
@@ -69,7 +69,7 @@ class Replication:
 
         self._keyspace = keyspace
         self._clock = clock
-        everyone = Everyone(own_id)
+        everyone = FullMesh(own_id)
         self.changes = Changes(keyspace, clock)
         self.replicator = RingReplicator(
             keyspace,
@@ -85,7 +85,7 @@ class Replication:
         if ring is None:
             self.replicator.met = everyone.met
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
-        self.catching_up = CatchingUp(self.replicator.ring, self.anti_entropy, clock=clock)
+        self.catching_up = CatchUp(self.replicator.ring, self.anti_entropy, clock=clock)
         self.handover = Handover(self.replicator.ring, self.anti_entropy, self.catching_up, clock=clock)
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval)
@@ -93,8 +93,8 @@ class Replication:
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers of what other nodes send."""
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, JointAnswers(self._clock)),
-            ToldHandler(RecordsTaken, take_answers),
+            ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock)),
+            ToldHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(self.anti_entropy, applier, self._handover_source),
         ]
 
@@ -102,7 +102,7 @@ class Replication:
         """Return what INFO and the admin port tell of it."""
         peers = self.replicator.peers.values()
         feeds = [peer.feed for peer in peers]
-        arbiters = [store.arbiter for store in self._keyspace.stores.values() if store.arbiter is not None]
+        resolvers = [store.conflict_resolver for store in self._keyspace.stores.values() if store.conflict_resolver is not None]
         told: dict[str, str | int | float] = {
             "hypercache_level_members": sum(peer.link is not None and peer.feed.is_in_sync for peer in peers),
             "hypercache_outbox_keys": sum(len(feed.outbox) for feed in feeds),
@@ -119,7 +119,7 @@ class Replication:
             "hypercache_slots_mended": self.repair.mended,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
-            "hypercache_conflicts": sum(arbiter.conflicts for arbiter in arbiters),
+            "hypercache_conflicts": sum(resolver.conflicts for resolver in resolvers),
         }
         for peer in peers:
             feed = peer.feed

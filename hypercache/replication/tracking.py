@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
-class Tracked(Sink):
+class TrackingSink(Sink):
     """A sink of `Changes` for as long as somebody tracks keys.
 
     Clients in broadcasting mode hear of a key from its primary, also those of other nodes.
@@ -94,7 +94,7 @@ class Tracked(Sink):
         """Tell that a store was emptied."""
         self._trackers.forget(everybody=True)
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Send other nodes what their clients are to hear."""
         for link, prefixes in self._prefixes.items():
             for prefix, keys in prefixes.items():
@@ -106,7 +106,7 @@ class Tracked(Sink):
     def _broadcast(self, keys: Collection[bytes]) -> None:
         if self._trackers.prefixes:
             self._trackers.broadcast(keys)
-        teller, own = self._changes.told_by
+        teller, own = self._changes.invalidated_by
         for link, prefixes in self._prefixes.items():
             others = [key for key in keys if key not in own] if link is teller else keys
             for prefix, told in prefixes.items():

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _LOOK_SECONDS: Final = 0.001
 
 
-class Written:
+class ReplicaAcks:
     """Knows what members have acknowledged.
 
     Args:
@@ -55,7 +55,7 @@ class Written:
             seconds: for how long it may; it ends before where all that can be reached have it.
             done: called once, with how many there are at least.
         """
-        if self._changes.halfway():
+        if self._changes.script_suspended():
             self._clock.callLater(_LOOK_SECONDS, self.count, store, wanted, seconds, done)
             return
         self._changes.drain()
@@ -98,7 +98,7 @@ class _Told:
     def is_in_sync(self) -> bool:
         feed = self.peer.feed
         if self._asked is None or self._setbacks != feed.setbacks:
-            if feed.has_untold or feed.overflowed:
+            if feed.has_unsent or feed.overflowed:
                 return False
             # All of it is under way.
             self._asked, self._setbacks = feed.asked(), feed.setbacks

@@ -101,7 +101,7 @@ class NodeService(Role):
         self.process = ProcessFigures(self.keyspace, self.clients)
         server = self._make_server(policies)
         server.scheduler.on_idle = self.replication.changes.poke
-        self.replication.changes.halfway = partial(getattr, server.scheduler, "suspended")
+        self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
         self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
 
@@ -175,11 +175,11 @@ class NodeService(Role):
         control.left = self._let_go
         control.drain_clients = lambda: ensureDeferred(self._drain_clients())
         control.plan_figures, control.is_in_sync = sharing.plan_figures, sharing.is_in_sync
-        control.is_fit = sharing.quorum.reaches_enough
+        control.is_fit = sharing.quorum.can_reach_majority
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
         agreement.settled = sharing.quorum.applied
-        agreement.logged.touched = self.replication.changes.look_at_logged
+        agreement.logged.touched = self.replication.changes.check_logged
         return agreement
 
     def _make_peering(self) -> Peering:

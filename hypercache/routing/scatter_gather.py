@@ -41,7 +41,7 @@ class Everywhere:
 
     Attributes:
         empty: has all members agree that a store of level quorum begins anew; takes its name, and what is called with the reply.
-        is_crowded: says whether members have much to hear yet of what was changed here.
+        is_backlogged: says whether members have much to hear yet of what was changed here.
         skew_max_ms: how far the nodes' clocks may be apart for a flush, in milliseconds.
     """
 
@@ -50,7 +50,7 @@ class Everywhere:
         self._clock = clock
         self._forwarding = Forwarding(link_to, _give_up)
         self.empty: Callable[[str, Callable[[bytes], None]], None] = _cannot
-        self.is_crowded: Callable[[], bool] = _nobody_is_behind
+        self.is_backlogged: Callable[[], bool] = _nobody_is_behind
         self.skew_max_ms = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
     def run(self, session: Session, piece: Piece) -> None:
@@ -152,7 +152,7 @@ class Everywhere:
 
         def served(replies: list[bytes]) -> None:
             Emptying(
-                self._router, self._clock, self.is_crowded, delete, shard_queries.stores_to_flush(session, which), piece.answer
+                self._router, self._clock, self.is_backlogged, delete, shard_queries.stores_to_flush(session, which), piece.answer
             )
 
         self._ask(session, piece, shard_queries.share_count, [], served)

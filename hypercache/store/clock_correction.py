@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slots_in
 from hypercache.store.replica import MS_SHIFT
-from hypercache.store.slot_ops import Slotwise
+from hypercache.store.slot_ops import SlotOperations
 
 if TYPE_CHECKING:
     from hypercache.store.operation_log import OperationLog
@@ -19,7 +19,7 @@ _BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
 """Forty years. Stamps moved back by this precede all current stamps and keep their relative order."""
 
 
-class Corrected(Slotwise):
+class ClockCorrection(SlotOperations):
     """Base class of `hypercache.store.Store` that adds clock correction."""
 
     __slots__ = ()
@@ -36,7 +36,7 @@ class Corrected(Slotwise):
         table, tombstones, owned = self.table, self._tombstones, self.owned
         # This call completes a pending lazy flush while its floor is still unchanged.
         self.slots_in_use()
-        slots = list(slots_in(self.slots_shown()))
+        slots = list(slots_in(self.nonempty_slots()))
         table.turn_back(table.now_ms << MS_SHIFT)
         self.floor = _backdate(self.floor, limit)
         tombstones.forget_marks_above(limit)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import AMENDED_VALUE_MIN_BYTES
 from hypercache.slots import slot_of
-from hypercache.store.clock_correction import Corrected
+from hypercache.store.clock_correction import ClockCorrection
 from hypercache.store.replica import new_table
 from hypercache.values import measured, type_of
 
@@ -27,7 +27,7 @@ _STALE_CHECKS_COUNT: Final = 2
 """Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
 
-class Parted(Corrected):
+class FieldExpiry(ClockCorrection):
     """Base class of `hypercache.store.Store` that adds field expiry."""
 
     __slots__ = ("_due", "_renewed")
@@ -44,9 +44,9 @@ class Parted(Corrected):
         """Lower bound of all key and field deadlines, in Unix milliseconds."""
         return self.table.soonest if self._due is None else min(self.table.soonest, self._due.soonest)
 
-    def beside_bytes(self) -> int:
+    def overhead_bytes(self) -> int:
         """Return the approximate memory used in addition to the records, in bytes."""
-        return super().beside_bytes() + (0 if self._due is None else self._due.used_bytes)
+        return super().overhead_bytes() + (0 if self._due is None else self._due.used_bytes)
 
     def release_one(self) -> bool:
         """Free some memory of flushed or dropped records. Returns False if there is none left."""
@@ -59,9 +59,9 @@ class Parted(Corrected):
             return value
         if self.owned is not None and not self.owned[slot_of(key)]:
             return parts.left(value, self.now_ms) or None
-        return self._expire_parts(key, self._lend(key, value), parts)
+        return self._expire_parts(key, self._copy_on_write(key, value), parts)
 
-    def expire_parts(self, limit: int = _STEP_COUNT) -> int:
+    def expire_fields(self, limit: int = _STEP_COUNT) -> int:
         """Remove expired fields from some values in this node's primary slots. Returns the number of values checked."""
         due = self._due
         if due is None or due.soonest > self.now_ms:
@@ -76,17 +76,17 @@ class Parted(Corrected):
             elif parts.soonest(value) > self.now_ms:
                 due.put(key, b"", parts.soonest(value), 0)
             else:
-                self._expire_parts(key, self._lend(key, value), parts)
+                self._expire_parts(key, self._copy_on_write(key, value), parts)
         return len(keys)
 
-    def unwatch_parts(self, key: bytes) -> None:
+    def unwatch_fields(self, key: bytes) -> None:
         """Remove a key from the expiry index, because its value has no expiring fields any more."""
         if self._due is not None:
             self._due.delete(key)
 
     # Internals
 
-    def _lend(self, key: bytes, value: Any) -> Any:
+    def _copy_on_write(self, key: bytes, value: Any) -> Any:
         """Return the value for modification in place, or a copy if a snapshot shares it."""
         if not self.table.copies:
             if self._renewed:
@@ -97,12 +97,12 @@ class Parted(Corrected):
         self._renewed[key] = value = type_of(value).copy(value)
         return value
 
-    def _watch_parts(self, key: bytes, value: Any) -> None:
+    def _watch_fields(self, key: bytes, value: Any) -> None:
         """Update the expiry index for a newly stored non-string value."""
         parts = type_of(value).parts
         due = self._due
         if parts is None:
-            self.unwatch_parts(key)
+            self.unwatch_fields(key)
             return
         if due is None:
             due = self._due = new_table(0, self._rng)
@@ -134,7 +134,7 @@ class Parted(Corrected):
         stamp = follows + 1 if self._expires_alone and self._histories is None and dirty is not None else table.next_stamp()
         if value:
             table.put(key, value, table.deadline(key) or 0, stamp)
-            self._watch_parts(key, value)
+            self._watch_fields(key, value)
             if dirty is not None and self._histories is None and measured(value) >= AMENDED_VALUE_MIN_BYTES:
                 self.operation_log.note(key, follows, stamp, by)
         else:
@@ -149,5 +149,5 @@ class Parted(Corrected):
             self.lapsed[key] = 0
 
     def _expire_some(self) -> tuple[int, int]:
-        checked = self.expire_parts()
+        checked = self.expire_fields()
         return (checked, checked) if checked else super()._expire_some()

@@ -133,7 +133,7 @@ class Keyspace:
         floor: int = 0,
         level: str = ASYNC,
         replicas: int = 0,
-        arbiter: Any = None,
+        conflict_resolver: Any = None,
         created: int = 0,
     ) -> bool:
         """Define a store or update its definition. Returns False if there are too many stores.
@@ -141,8 +141,8 @@ class Keyspace:
         Data loaded from disk becomes its content, unless it belongs to another store of the same name. 0 means only the node's
         limit for ``maxmemory``, no expiry for ``ttl_ms``, and the node's setting for ``replicas``. Records at or below the stamp
         ``floor`` belong to an earlier store of this name (consistency.md, rule 11). At level `quorum` only the primary expires
-        keys, by a write (rule 9). ``arbiter`` resolves concurrent writes; with None the later stamp wins. ``created`` is the index
-        of the control plane entry that created the store.
+        keys, by a write (rule 9). ``conflict_resolver`` resolves concurrent writes; with None the later stamp wins. ``created`` is
+        the index of the control plane entry that created the store.
         """
         found = self.aside.get(name)
         if found is not None and found.created <= created:
@@ -161,7 +161,7 @@ class Keyspace:
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
         store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
-        store.arbiter = arbiter
+        store.conflict_resolver = conflict_resolver
         if self._owned_of is not None:
             store.owned = self._owned_of(store)
         if store.policy is not policy:
@@ -184,7 +184,7 @@ class Keyspace:
             store.discard_all()
             self._ceilings.pop(name, None)
 
-    def begin_filling(self, log: Any) -> None:
+    def begin_loading(self, log: Any) -> None:
         """Stop the stores' time while they load from disk, so that nothing expires. ``log`` replies to clients meanwhile."""
         self._loading = log
         for store in self.stores.values():
@@ -199,7 +199,7 @@ class Keyspace:
             (self.stores if self.index_of(store) >= 0 else self.aside)[name] = store
         return store
 
-    def end_filling(self) -> None:
+    def end_loading(self) -> None:
         """Finish loading and resume the stores' time, so that overdue keys expire."""
         log, self._loading = self._loading, None
         for store in self.kept():
@@ -275,9 +275,9 @@ class Keyspace:
     def guard_stores(self, guard_of: Callable[[Store], Any]) -> None:
         """Make replies of all current and future stores wait for the guard that ``guard_of`` returns, if any (`Store.guard`)."""
         self._guards_of.append(guard_of)
-        self.guard_again()
+        self.refresh_guards()
 
-    def guard_again(self) -> None:
+    def refresh_guards(self) -> None:
         """Recompute the guards of all stores after a change that affects them."""
         for store in self.kept():
             self._guard(store)
@@ -385,7 +385,7 @@ class Keyspace:
                 return False
         return not self.maxmemory or (self._enforce_limit(_NODE, self, self._evict_from_any) and not self._fits_nothing)
 
-    def has_room_for_copy(self, store: Store) -> bool:
+    def evict_for_replica(self, store: Store) -> bool:
         """Free memory for a replica record. Returns False if its primary has to evict instead (consistency.md, rule 10).
 
         This node evicts its primary records for replica records only while they have their minimum share (`Store.has_own_share`).
@@ -397,8 +397,8 @@ class Keyspace:
                 return store.shed_tombstones()
         return self.make_room(store)
 
-    def has_much_room(self, store: Store, size: int) -> bool:
-        """Return True if ``size`` bytes of replica records fit without calling `has_room_for_copy` for each."""
+    def fits_without_eviction(self, store: Store, size: int) -> bool:
+        """Return True if ``size`` bytes of replica records fit without calling `evict_for_replica` for each."""
         return not (store.maxmemory or self.maxmemory) or all(
             not owner.maxmemory or owner.used_bytes() + size <= owner.maxmemory - owner.maxmemory // _OWN_SHARE
             for owner in (store, self)

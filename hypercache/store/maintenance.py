@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.slots import slot_of
 from hypercache.store.eviction import Candidate, code_of
-from hypercache.store.replica import MS_SHIFT, held_by_table
+from hypercache.store.replica import MS_SHIFT, table_property
 from hypercache.store.versioned import Versioned
 
 if TYPE_CHECKING:
@@ -46,13 +46,13 @@ _RELEASE_STEP_COUNT: Final = 512
 """Records expired or freed per step."""
 
 
-class Upkeep(Versioned):
+class MaintainedStore(Versioned):
     """Base class of `hypercache.store.Store` that adds eviction and background maintenance."""
 
     __slots__ = ("_checks_left", "_own_count", "_pinned", "_policy", "_runners_up")
 
-    evicted = held_by_table("evicted", "How many keys were evicted.")
-    samples = held_by_table("samples", "How many keys an eviction looks at.")
+    evicted = table_property("evicted", "How many keys were evicted.")
+    samples = table_property("samples", "How many keys an eviction looks at.")
 
     def __init__(
         self, origin: int, rng: random.Random, tombstones: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None
@@ -79,9 +79,9 @@ class Upkeep(Versioned):
 
     def used_bytes(self) -> int:
         """Return the store's approximate memory use, in bytes."""
-        return self.table.used_bytes + self.beside_bytes()
+        return self.table.used_bytes + self.overhead_bytes()
 
-    def beside_bytes(self) -> int:
+    def overhead_bytes(self) -> int:
         """Return the approximate memory used in addition to the records, in bytes."""
         return self._tombstones.used_bytes + (self._histories.used_bytes if self._histories is not None else 0)
 
@@ -217,7 +217,7 @@ class Upkeep(Versioned):
         checked, dropped, expired = self.table.expire(_EXPIRY_STEP_COUNT, need_keys)
         for key, stamp in expired or ():
             self._remember_expired(key, stamp)
-            self._tell_expired(key)
+            self._notify_expired(key)
         self.expired += dropped
         return checked, dropped
 

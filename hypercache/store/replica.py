@@ -65,7 +65,7 @@ def new_memory() -> Any:
     return Memory()
 
 
-def held_by_table(name: str, doc: str) -> Any:
+def table_property(name: str, doc: str) -> Any:
     """Return a store property that is stored on the table, because compiled commands need it."""
 
     def write(store: Any, value: Any) -> None:
@@ -127,13 +127,13 @@ class Replica:
         "table",
     )
 
-    now_ms = held_by_table("now_ms", "The time of the current batch, Unix milliseconds; `advance` sets it.")
-    dirty = held_by_table("dirty", "The journal of keys that peers must hear of.")
-    received = held_by_table("received", "The keys that changes from other nodes changed.")
-    lapsed = held_by_table("lapsed", "The keys that have expired, or that a log has changed.")
-    owned = held_by_table("owned", "1 for each slot whose primary this node is; None for all.")
-    alone = held_by_table("alone", "No other node holds any of this: nothing is remembered of deleted keys.")
-    expired = held_by_table("expired", "How many keys have expired.")
+    now_ms = table_property("now_ms", "The time of the current batch, Unix milliseconds; `advance` sets it.")
+    dirty = table_property("dirty", "The journal of keys that peers must hear of.")
+    received = table_property("received", "The keys that changes from other nodes changed.")
+    lapsed = table_property("lapsed", "The keys that have expired, or that a log has changed.")
+    owned = table_property("owned", "1 for each slot whose primary this node is; None for all.")
+    alone = table_property("alone", "No other node holds any of this: nothing is remembered of deleted keys.")
+    expired = table_property("expired", "How many keys have expired.")
 
     def __init__(self, origin: int, rng: random.Random, tombstones: Tombstones, memory: Any = None) -> None:
         self.table: Table = new_table(origin, rng, memory)
@@ -334,7 +334,7 @@ class Replica:
         """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""
         if type(value) is Encoded:
             value = self.table.decode(value)
-            self._watch_parts(key, value)
+            self._watch_fields(key, value)
         self.table.observe(stamp)
         if deadline and deadline <= self.now_ms and self._expires_alone:
             self._bury(key, stamp)
@@ -343,7 +343,7 @@ class Replica:
         if self._tombstones.count:
             self._tombstones.discard(slot_of(key), key)
 
-    def _watch_parts(self, key: bytes, value: Any) -> None:
+    def _watch_fields(self, key: bytes, value: Any) -> None:
         """Hook called for each stored non-string value; see `hypercache.store.field_expiry`."""
 
     def _bury(self, key: bytes, stamp: int, *, evicted: bool = False) -> None:
@@ -374,10 +374,10 @@ class Replica:
             self.table.delete(key)
             self._remember_expired(key, stamp)
         self.expired += 1
-        self._tell_expired(key)
+        self._notify_expired(key)
         return True
 
-    def _tell_expired(self, key: bytes) -> None:
+    def _notify_expired(self, key: bytes) -> None:
         """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
         if self.table.lapsed is not None:
             self.table.lapsed[key] = 0

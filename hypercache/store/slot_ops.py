@@ -13,7 +13,7 @@ from xxhash import xxh64_intdigest
 
 from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
 from hypercache.slots import flags_of, numbered, slot_of, slots_in
-from hypercache.store.maintenance import Upkeep
+from hypercache.store.maintenance import MaintainedStore
 from hypercache.store.table import NEVER
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class _Digest(msgspec.Struct, frozen=True, gc=False):
     digest: int
 
 
-class Slotwise(Upkeep):
+class SlotOperations(MaintainedStore):
     """Base class of `hypercache.store.Store` that adds per-slot operations."""
 
     __slots__ = ("_digests", "_joint_digests")
@@ -50,7 +50,7 @@ class Slotwise(Upkeep):
         """Return the slots that hold records, in ascending order."""
         return list(slots_in(int.from_bytes(self.table.slots())))
 
-    def slots_shown(self) -> int:
+    def nonempty_slots(self) -> int:
         """Return a bit set of the slots that may hold records or tombstones (`hypercache.slots.slots_in`)."""
         return int.from_bytes(self.table.slots(False)) | flags_of(self._tombstones.slots())
 

@@ -24,11 +24,11 @@ from hypercache.limits import (
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
-from hypercache.store.field_expiry import Parted
+from hypercache.store.field_expiry import FieldExpiry
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys
 from hypercache.store.operation_log import OperationLog
-from hypercache.store.replica import held_by_table
+from hypercache.store.replica import table_property
 from hypercache.store.table import TICK_MS
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import encoded, measured
@@ -88,13 +88,13 @@ class Condition(property):
     def __set_name__(self, owner: type, name: str) -> None:
         def change(store: Any, value: Any) -> None:
             setattr(store, f"_{name}", value)
-            store.judge()
+            store.update_fast_path()
 
         # attrgetter makes reads run without a Python frame.
         super().__init__(attrgetter(f"_{name}"), change)
 
 
-class Store(Parted):
+class Store(FieldExpiry):
     """One named store.
 
     Args:
@@ -126,8 +126,8 @@ class Store(Parted):
         lapsed: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no consumer,
             or if the whole content has changed.
         level: the consistency level: `async`, `quorum` or `raft`.
-        arbiter: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the later stamp
-            wins.
+        conflict_resolver: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the
+            later stamp wins.
         replicas: number of nodes that hold each key; 0 for the node's setting.
         created: index of the control plane entry that created the store, which distinguishes stores of the same name. 0 for a
             built-in store.
@@ -145,7 +145,7 @@ class Store(Parted):
     """
 
     __slots__ = (
-        "_arbiter",
+        "_conflict_resolver",
         "_guard",
         "_log",
         "_pressure",
@@ -167,9 +167,9 @@ class Store(Parted):
     source = Condition()
     pressure = Condition()
     ttl_ms = Condition()
-    maxmemory = held_by_table("limit", "This store's own bound, in bytes; 0 for none but the node's.")
-    hits = held_by_table("hits", "How many keys were found.")
-    misses = held_by_table("misses", "How many were not.")
+    maxmemory = table_property("limit", "This store's own bound, in bytes; 0 for none but the node's.")
+    hits = table_property("hits", "How many keys were found.")
+    misses = table_property("misses", "How many were not.")
 
     def __init__(
         self,
@@ -186,7 +186,7 @@ class Store(Parted):
         memory: Any = None,
     ) -> None:
         super().__init__(origin, rng, Tombstones(tombstones_max, tombstone_ttl_ms), policy, samples, memory)
-        self._arbiter: Any = None
+        self._conflict_resolver: Any = None
         self._ttl_ms = 0
         self._log = self._guard = self._source = self._pressure = self._events = None
         self.operation_log = OperationLog()
@@ -199,11 +199,11 @@ class Store(Parted):
         self.created = self.exchanges = 0
         self.awaited: Awaited | None = None
 
-    def judge(self) -> None:
+    def update_fast_path(self) -> None:
         """Recompute the table's fast-path flags: whether commands run directly, need only a guard, or go through a log."""
         table = self.table
         simple = not self._ttl_ms and all(
-            each is None for each in (self._events, self._log, self._source, self._arbiter, self._backing)
+            each is None for each in (self._events, self._log, self._source, self._conflict_resolver, self._backing)
         )
         table.direct = simple and self._expires_alone and self._guard is None and self._pressure is None
         table.guarded = simple and self._guard is not None
@@ -212,7 +212,7 @@ class Store(Parted):
     @property
     def is_bare(self) -> bool:
         """Whether setting a string only writes the table and the `dirty` journal."""
-        return not self._ttl_ms and self._arbiter is None and self._events is None and self.table.lapsed is None
+        return not self._ttl_ms and self._conflict_resolver is None and self._events is None and self.table.lapsed is None
 
     @property
     def expires_alone(self) -> bool:
@@ -224,7 +224,7 @@ class Store(Parted):
         self._expires_alone = expires_alone
         self._digests.clear()
         self._joint_digests.clear()
-        self.judge()
+        self.update_fast_path()
 
     @property
     def backing(self) -> Backing | None:
@@ -235,21 +235,21 @@ class Store(Parted):
     def backing(self, backing: Backing | None) -> None:
         self._backing = backing
         self._tombstones.raises_floors = backing is None
-        self.judge()
+        self.update_fast_path()
 
     @property
-    def arbiter(self) -> Any:
+    def conflict_resolver(self) -> Any:
         """The conflict resolver for concurrent writes; None if the later stamp wins."""
-        return self._arbiter
+        return self._conflict_resolver
 
-    @arbiter.setter
-    def arbiter(self, arbiter: Any) -> None:
-        self._arbiter = arbiter
-        if arbiter is None:
+    @conflict_resolver.setter
+    def conflict_resolver(self, conflict_resolver: Any) -> None:
+        self._conflict_resolver = conflict_resolver
+        if conflict_resolver is None:
             self._histories = None
         elif self._histories is None:
             self._histories = Histories(self._tombstones.ttl_ms)
-        self.judge()
+        self.update_fast_path()
 
     # Time
 
@@ -387,7 +387,7 @@ class Store(Parted):
         table = self.table
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
-        if self._arbiter is not None:
+        if self._conflict_resolver is not None:
             self._succeed(key)
         new = table.put(key, value, deadline, table.next_stamp())
         if new and self._tombstones.count:
@@ -397,7 +397,7 @@ class Store(Parted):
         if new and self._events is not None:
             self._events.happened(self, "n", "new", key)
         if type(value) is not bytes:
-            self._watch_parts(key, value)
+            self._watch_fields(key, value)
             if self.awaited is not None:
                 self.awaited.changed(self, key)
 
@@ -407,7 +407,7 @@ class Store(Parted):
         A non-string value may be modified in place and must then be passed to `replace`. It is copied first if a snapshot shares
         it.
         """
-        return self._lend(key, self.get(key))
+        return self._copy_on_write(key, self.get(key))
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Set a value and keep the key's deadline, if it has one.
@@ -419,7 +419,7 @@ class Store(Parted):
                 command is replicated. None if there is no such command, or it is not shorter than the value.
         """
         deadline = self.deadline(key) or 0
-        logs_deltas = self.dirty is not None and self._arbiter is None
+        logs_deltas = self.dirty is not None and self._conflict_resolver is None
         if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < AMENDED_VALUE_MIN_BYTES:
             self.put(key, value, deadline)
             return
@@ -475,11 +475,11 @@ class Store(Parted):
             return None
         value = self.table.get(key)
         if commands:
-            value = replay(key, self._lend(key, value), commands)
+            value = replay(key, self._copy_on_write(key, value), commands)
         if value is None:
             return None
         if type(value) is not bytes:
-            self._watch_parts(key, value)
+            self._watch_fields(key, value)
         return self.apply_put(key, value, deadline, stamp)
 
     def delete(self, key: bytes) -> bool:
@@ -501,10 +501,10 @@ class Store(Parted):
             return False
         if deadline and deadline <= self.now_ms:
             return self.delete(key)
-        if self._arbiter is not None:
+        if self._conflict_resolver is not None:
             self._succeed(key)
         # A version vector is sent only with the full record.
-        followed = self.table.stamp_of(key) if self._arbiter is None else 0
+        followed = self.table.stamp_of(key) if self._conflict_resolver is None else 0
         stamp = self.table.next_stamp()
         self.table.retime(key, deadline, stamp)
         if self.operation_log and self.operation_log.leads_to(key, followed):
@@ -585,7 +585,7 @@ class Store(Parted):
         """Insert a record from a snapshot, without a stamp, into a store that is being loaded."""
         self.table.put(key, value, deadline, 0)
         if type(value) is not bytes:
-            self._watch_parts(key, value)
+            self._watch_fields(key, value)
 
     # Internals
 

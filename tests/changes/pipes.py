@@ -10,7 +10,7 @@ from hypercache.changes.apply import Applier
 from hypercache.changes.journal import take_changes
 from hypercache.raft_stores.applier import Applier as Commands
 from hypercache.raft_stores.command_replay import Replayer
-from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.sync.diff import compare, keys_of, known_records, summary
 from hypercache.store import Keyspace
@@ -120,20 +120,20 @@ class Pipe:
         feed = self.source.feeds[self.target.origin]
         feed.overflowed = False
         store, other = self.source.store(), self.target.store()
-        feed.tell_floors(self.source.keyspace.stores)
+        feed.send_floors(self.source.keyspace.stores)
         slots = {slot for each in (store, other) for slot in (*each.slots_in_use(), *each.tombstone_slots())}
         owed = compare(summary(store, slots), known_records(other, slots), store.floor).owed
 
         def sent(count: int, complete: bool) -> None:
             feed.overflowed = feed.overflowed or not complete
 
-        feed.owe(Owed(store.name, keys_of(store, slots, owed), sent))
+        feed.add_backfill(Backfill(store.name, keys_of(store, slots, owed), sent))
 
     def produce(self) -> None:
         self.source.drain()
         feed = self.source.feeds[self.target.origin]
         self.source.keyspace.advance(self.source.now_ms)
-        if feed.overflowed and not feed.has_beside:
+        if feed.overflowed and not feed.has_background:
             self.level()
         payloads = feed.produce(self.source.keyspace.stores, self.source.now_ms, self._next)
         self._next += len(payloads)
@@ -171,7 +171,7 @@ class Pipe:
             feed.answered(number, None, self.source.now_ms)
         feed.unlinked()
         feed.linked(restarted=False)
-        feed.tell_floors(self.source.keyspace.stores)
+        feed.send_floors(self.source.keyspace.stores)
 
     def restart(self) -> None:
         """Have the target lose all it held; the source notices, and levels it."""

@@ -12,7 +12,7 @@ from tests.changes.pipes import Pipe, PureNode, commands, settle
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.changes.merge import Arbiter
+    from hypercache.changes.merge import ConflictResolver
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 COMMANDS = st.one_of(
@@ -105,7 +105,7 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
 
 
 def converge(
-    script: list[tuple[Any, ...]], count: int, *, outbox: int, arbiter: Callable[[int], Arbiter] | None = None
+    script: list[tuple[Any, ...]], count: int, *, outbox: int, arbiter: Callable[[int], ConflictResolver] | None = None
 ) -> list[PureNode]:
     """Run a script on nodes that are linked, settle them, and see that all hold the same.
 
@@ -117,7 +117,7 @@ def converge(
     """
     nodes = [PureNode(origin, outbox=outbox) for origin in range(1, count + 1)]
     for node in nodes:
-        node.store().arbiter = arbiter(node.origin) if arbiter is not None else None
+        node.store().conflict_resolver = arbiter(node.origin) if arbiter is not None else None
     pipes = [Pipe(one, other) for one in nodes for other in nodes if one is not other]
     for pipe in pipes:
         pipe.source.link(pipe.target.origin)

@@ -160,11 +160,11 @@ def test_stores_are_made_on_demand_up_to_a_bound() -> None:
 def test_what_members_tell_of_a_store_that_waits_for_its_definition_is_put_off_until_that_is_there() -> None:
     target = Target()
     keyspace = target.keyspace
-    keyspace.begin_filling(None)
+    keyspace.begin_loading(None)
     kept = keyspace.fill("books")
     assert kept is not None
     kept.apply_put(b"kept", b"v", 0, stamp(-9))
-    keyspace.end_filling()
+    keyspace.end_loading()
     records = SlotRecords("books", (QuorumRecord(0, stamp() >> 64, OTHER, 0, b"k", b"v"),))
     for _ in range(2):
         assert target.apply(Operation.SET, value=b"v", stamp=stamp(), store="books") == RETRY_LATER

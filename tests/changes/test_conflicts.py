@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from hypercache.changes.merge import Arbiter
+from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.version_vectors import LaterStamp, Resolver, Version
 from tests.changes.pipes import Pipe, PureNode, settle
 from tests.changes.schedules import converge, steps
@@ -49,8 +49,8 @@ class Unreliable:
         return made[what - 2]
 
 
-def arbiter_of(resolver: Resolver | None, told: list[str] | None = None) -> Arbiter:
-    return Arbiter("some", resolver, (told if told is not None else []).append)
+def arbiter_of(resolver: Resolver | None, told: list[str] | None = None) -> ConflictResolver:
+    return ConflictResolver("some", resolver, (told if told is not None else []).append)
 
 
 def additions(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
@@ -84,10 +84,10 @@ def test_nodes_converge_though_each_resolves_otherwise_raises_or_returns_nonsens
     converge(script, 3, outbox=1000, arbiter=lambda number: arbiter_of(Unreliable(number) if number < 3 else None))
 
 
-def linked(*arbiters: Arbiter) -> tuple[list[PureNode], list[Pipe]]:
+def linked(*arbiters: ConflictResolver) -> tuple[list[PureNode], list[Pipe]]:
     nodes = [PureNode(origin) for origin in range(1, len(arbiters) + 1)]
     for node, arbiter in zip(nodes, arbiters, strict=True):
-        node.store().arbiter = arbiter
+        node.store().conflict_resolver = arbiter
     pipes = [Pipe(one, other) for one in nodes for other in nodes if one is not other]
     for pipe in pipes:
         pipe.source.link(pipe.target.origin)
@@ -111,7 +111,7 @@ def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exch
     settle(pipes)
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
     assert [resolver.asked for resolver in resolvers] == [1, 1]
-    assert [node.store().arbiter.conflicts for node in nodes] == [1, 1]
+    assert [node.store().conflict_resolver.conflicts for node in nodes] == [1, 1]
     sent = [pipe.source.feeds[pipe.target.origin].unanswered for pipe in pipes]
     for pipe in pipes:
         pipe.produce()
@@ -124,13 +124,13 @@ def test_a_later_write_replaces_what_was_merged_and_asks_nobody() -> None:
     nodes, pipes = linked(*[arbiter_of(Union()) for _ in range(3)])
     contend(nodes)
     settle(pipes)
-    before = [node.store().arbiter.conflicts for node in nodes]
+    before = [node.store().conflict_resolver.conflicts for node in nodes]
     nodes[2].store().put(b"k", b"new")
     settle(pipes)
     nodes[0].store().delete(b"k")
     settle(pipes)
     assert [node.contents() for node in nodes] == [{}] * 3
-    assert [node.store().arbiter.conflicts for node in nodes] == before
+    assert [node.store().conflict_resolver.conflicts for node in nodes] == before
 
 
 def test_a_deletion_and_a_write_that_knew_nothing_of_each_other_are_both_shown_to_the_resolver() -> None:
@@ -162,7 +162,7 @@ def test_a_node_without_the_resolver_takes_the_later_stamp_until_it_hears_what_t
     to_second.produce()
     to_second.apply()
     assert nodes[1].store().get(b"k") == b"2"
-    assert nodes[1].store().arbiter.lacks_resolver
+    assert nodes[1].store().conflict_resolver.lacks_resolver
     settle(pipes)
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
 
@@ -178,7 +178,7 @@ def test_a_resolver_that_raises_is_reported_and_costs_neither_data_nor_the_node(
     settle(pipes)
     assert [node.store().get(b"k") for node in nodes] == [b"2"] * 2
     assert told == ["RecursionError: too deep"]
-    assert nodes[0].store().arbiter.failures == 1
+    assert nodes[0].store().conflict_resolver.failures == 1
 
 
 def test_what_was_flushed_does_not_come_back_by_being_merged() -> None:
@@ -207,6 +207,6 @@ def test_a_node_that_has_yet_to_hear_how_a_store_is_defined_puts_off_what_needs_
     late.apply()
     late.answer()
     assert third.contents() == {}
-    third.store().arbiter = arbiter_of(Union())
+    third.store().conflict_resolver = arbiter_of(Union())
     settle([late])
     assert third.contents() == nodes[0].contents()

@@ -10,7 +10,7 @@ import pytest
 from hypercache.changes import apply
 from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import take_records, tell_in_python, tell_keys, tell_records
+from hypercache.changes.record_batches import encode_batch_in_python, take_records, tell_keys, tell_records
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
 from hypercache.core import COMPILED
@@ -92,8 +92,8 @@ def test_both_tell_the_same_of_any_keys(seed: int) -> None:
     at = 0
     while at < len(keys):
         told = tell_records(store, keys, at, acknowledged)
-        assert told[0] == tell_in_python(store, keys, at, acknowledged)[0]
-        assert told[1:] == tell_in_python(store, keys, at, acknowledged)[1:]
+        assert told[0] == encode_batch_in_python(store, keys, at, acknowledged)[0]
+        assert told[1:] == encode_batch_in_python(store, keys, at, acknowledged)[1:]
         at = told[3]
 
 

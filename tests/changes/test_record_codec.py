@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hypercache.changes.apply import DONE, Applier
-from hypercache.changes.message_builder import Framer
+from hypercache.changes.message_builder import RequestBuilder
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, TYPED, entry, set_message, stamp_in, value_in, value_set
 from hypercache.changes.stamps import is_too_far_ahead
@@ -85,7 +85,7 @@ def test_a_value_of_any_type_reaches_a_replica(alone: bool) -> None:
     record, applier = store.record(b"k"), Applier(keyspace)
     assert record is not None
     if alone:
-        framed = Framer(extended=True, max_frame=1 << 20).change(store, b"k", COPIED, NOW_MS, 1)
+        framed = RequestBuilder(extended=True, max_frame=1 << 20).change(store, b"k", COPIED, NOW_MS, 1)
         assert framed is not None
         assert isinstance(framed.payload, bytes)
         extension, body = decode_extended(framed.payload, 1 << 20)

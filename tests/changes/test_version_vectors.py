@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.changes.merge import vector_told
+from hypercache.changes.merge import received_vector
 from hypercache.changes.stamps import hlc_of
 from hypercache.changes.version_vectors import Version, decide
 from hypercache.limits import VECTOR_NODES_MAX_COUNT
@@ -105,13 +105,13 @@ def test_a_vector_travels_in_the_extension(vector: dict[int, int]) -> None:
     payload = encode_extension(Extension(1, stamp=stamp, more=More(version_vector=vector)), b"body")
     extension, _ = decode_extended(payload, 1 << 20)
     assert extension.more is not None
-    assert vector_told(stamp, extension.more.version_vector) == vector
+    assert received_vector(stamp, extension.more.version_vector) == vector
 
 
 def test_a_change_without_a_vector_has_seen_nothing_but_itself() -> None:
-    assert vector_told(7 << 64 | A, None) == {A: 7}
+    assert received_vector(7 << 64 | A, None) == {A: 7}
 
 
 @pytest.mark.parametrize("vector", [{}, {A: 8}, {A: 7, B: 8}, {A: 6}, dict.fromkeys(range(VECTOR_NODES_MAX_COUNT + 1), 7)])
 def test_a_vector_that_claims_what_cannot_be_is_refused(vector: dict[int, int]) -> None:
-    assert vector_told(7 << 64 | A, vector) is None
+    assert received_vector(7 << 64 | A, vector) is None

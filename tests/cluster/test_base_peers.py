@@ -90,7 +90,7 @@ def test_a_flush_of_more_keys_than_an_outbox_holds_leaves_some_at_a_base_peer_an
     node.store().flush()
     net.run(0.5)
     assert len(told(peer)) == 100
-    assert [feed.left_behind for feed in node.replicator.feeds.values()] == [1]
+    assert [feed.incomplete_flushes for feed in node.replicator.feeds.values()] == [1]
 
 
 def test_what_a_base_member_writes_is_not_told_to_others_by_this_node(net: Network) -> None:

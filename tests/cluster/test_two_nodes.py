@@ -330,9 +330,9 @@ def test_later_stamps_exceed_the_clock_in_hello(net: Network) -> None:
 
 def test_so_do_those_of_a_store_that_is_defined_after_the_links_are_up(net: Network) -> None:
     one = net.node(1)
-    one.keyspace.begin_filling(None)
+    one.keyspace.begin_loading(None)
     aside = one.keyspace.fill("books")
-    one.keyspace.end_filling()
+    one.keyspace.end_loading()
     two = net.node(2, join=(one,), ahead=30.0)
     net.until(lambda: one.linked() and two.linked())
     assert aside is not None

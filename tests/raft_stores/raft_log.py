@@ -14,7 +14,7 @@ from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.stores import RaftStores
-from hypercache.replication.resolvers import Arbiters
+from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.store import built_in_policies
 from tests.resp.exchange import NOW_MS, EngineClient, request
 
@@ -93,8 +93,10 @@ class RaftNode:
         self.machine = make_machine(lambda: self.client.now_ms / 1000)
         self.log.machines = [self.machine, *(make_machine() for _ in range(others))]
         self.gateway = Gateway(self.log, self.machine.stores, self.clock)
-        arbiters = Arbiters(resolvers or {}, self.clock, tiered=tiered)
-        self.stores = ClusterStores(self.log, self.machine, self.client.keyspace, built_in_policies(), self.clock, arbiters)
+        resolver_registry = ConflictResolvers(resolvers or {}, self.clock, tiered=tiered)
+        self.stores = ClusterStores(
+            self.log, self.machine, self.client.keyspace, built_in_policies(), self.clock, resolver_registry
+        )
         self.machine.on_control = self.stores.changed
         self.client.server.stores = self.stores
 

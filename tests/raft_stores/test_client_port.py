@@ -15,7 +15,7 @@ from hypercache.cluster_state.commands import CreateStore, proposal
 from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
 from hypercache.raft_stores.batches import batch_entry, encode_unit
 from hypercache.raft_stores.gateway import Gateway
-from hypercache.replication.tracking import Tracked
+from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import OK
 from tests.net.client_port import client_factory, request
 from tests.raft_stores.raft_log import ListLog, make_machine
@@ -95,7 +95,7 @@ def test_a_client_that_tracks_keys_hears_what_entries_change() -> None:
     door = Door()
     server = door.factory.server
     changes = Changes(server.keyspace, door.clock)  # type: ignore[arg-type]
-    Tracked(server.trackers, changes)
+    TrackingSink(server.trackers, changes)
     server.trackers.clock = door.clock
     door.machine.stores.touched = changes.poke
     client, wire = door.client()

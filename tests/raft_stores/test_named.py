@@ -72,11 +72,11 @@ def test_a_store_with_version_vectors_has_the_resolver_that_was_asked_for_on_eve
     assert node.run(STORE, "create", "merged", "conflict", "version-vector", "resolver", "Joined") == OK
     assert node.run(STORE, "create", "latest", "conflict", "version-vector") == OK
     assert node.run(STORE, "create", "plain") == OK
-    assert [node.store(name).arbiter.name for name in ("merged", "latest")] == ["Joined", "later-stamp"]
-    assert node.store("plain").arbiter is None
+    assert [node.store(name).conflict_resolver.name for name in ("merged", "latest")] == ["Joined", "later-stamp"]
+    assert node.store("plain").conflict_resolver is None
     store = lacking.keyspace.named("merged")
     assert store is not None
-    assert store.arbiter.lacks_resolver
+    assert store.conflict_resolver.lacks_resolver
     info = node.run(STORE, "info", "merged")
     for word in (b"version-vector", b"Joined", b"resolver_missing\r\n:0", b"resolver_failures\r\n:0", b"conflicts\r\n:0"):
         assert word in info

@@ -35,7 +35,7 @@ class Recorder(Sink):
     def flushed(self, store: Store, floor: int) -> None:
         self.heard.append(("flushed", store.name, floor))
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         self.heard.append(("turned",))
 
 

@@ -2,12 +2,12 @@
 
 from unittest.mock import Mock
 
-from hypercache.replication.clock_skew import Clocks
+from hypercache.replication.clock_skew import ClockSkewMonitor
 
 
 def test_writes_are_refused_from_a_step_ahead_until_the_step_back_and_not_for_time_that_passes():
     times = {"wall": 1000.0, "steady": 5.0}
-    clocks = Clocks(Mock(), Mock(), wall=lambda: times["wall"], skew_max_ms=60_000, steady=lambda: times["steady"])
+    clocks = ClockSkewMonitor(Mock(), Mock(), wall=lambda: times["wall"], skew_max_ms=60_000, steady=lambda: times["steady"])
     clocks.link_up(Mock(node_id=2, greeting=Mock(clock=1_000_000 << 16)))
     times = {name: seconds + 3600 for name, seconds in times.items()}
     assert not clocks.refusal()

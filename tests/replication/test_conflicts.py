@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.changes.version_vectors import Version
-from hypercache.replication.resolvers import Arbiters
+from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.slots import slot_of
 from hypercache.store.eviction import NO_EVICTION
 from tests.cluster.network import GivenRing
@@ -42,8 +42,10 @@ class Cluster:
         net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
         self.ring.become(self.nodes)
         for node in self.nodes:
-            arbiters = Arbiters({} if node.number in lacking else {"union": Union()}, node.clock)
-            node.keyspace.define("shared", maxmemory=0, policy=NO_EVICTION, ttl_ms=0, arbiter=arbiters.of("shared", "union"))
+            arbiters = ConflictResolvers({} if node.number in lacking else {"union": Union()}, node.clock)
+            node.keyspace.define(
+                "shared", maxmemory=0, policy=NO_EVICTION, ttl_ms=0, conflict_resolver=arbiters.of("shared", "union")
+            )
         net.run(0.3)
 
     def add(self, nodes: list[Node], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
@@ -89,7 +91,7 @@ def test_what_both_sides_of_a_cut_wrote_is_merged_when_it_heals(net: Network, la
     cluster.heal()
     assert cluster.values() == [dict.fromkeys(KEYS, b"0,1.0,1.1,1.2,2.0,2.1,2.2")] * 3
     stores = [node.store("shared") for node in cluster.nodes]
-    assert sum(store.arbiter.conflicts for store in stores if not store.arbiter.lacks_resolver) >= len(KEYS)
+    assert sum(store.conflict_resolver.conflicts for store in stores if not store.conflict_resolver.lacks_resolver) >= len(KEYS)
     for slot in stores[0].slots_in_use():
         assert len({store.slot_digest(slot) for store in stores}) == 1, "nothing is left for the comparison in the background"
 
@@ -111,12 +113,12 @@ def test_writes_after_the_cut_are_in_conflict_with_nothing(net: Network) -> None
     cluster.add(majority, b"1")
     cluster.add(rest, b"2")
     cluster.heal()
-    conflicts = [node.store("shared").arbiter.conflicts for node in cluster.nodes]
+    conflicts = [node.store("shared").conflict_resolver.conflicts for node in cluster.nodes]
     for word in (b"3", b"4"):
         cluster.add(cluster.nodes, word)
         net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
     assert cluster.values() == [dict.fromkeys(KEYS, b"1,2,3,4")] * 3
-    assert [node.store("shared").arbiter.conflicts for node in cluster.nodes] == conflicts
+    assert [node.store("shared").conflict_resolver.conflicts for node in cluster.nodes] == conflicts
 
 
 def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> None:

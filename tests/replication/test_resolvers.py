@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from hypercache.changes.version_vectors import Version
 from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
 from hypercache.replication import resolvers as arbiters
-from hypercache.replication.resolvers import Arbiters
+from hypercache.replication.resolvers import ConflictResolvers
 
 ONE, OTHER = Version(b"1", 0, 1), Version(b"2", 0, 2)
 
@@ -33,7 +33,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 
 def test_conflicts_are_told_now_and_then_with_their_number(log: list[dict[str, Any]]) -> None:
     clock = Clock()
-    arbiter = Arbiters({}, clock).of("carts", "later-stamp")
+    arbiter = ConflictResolvers({}, clock).of("carts", "later-stamp")
     for _ in range(50):
         assert arbiter.resolve("carts", b"k", ONE, OTHER) is OTHER
     clock.advance(REPORTS_SECONDS)
@@ -42,7 +42,7 @@ def test_conflicts_are_told_now_and_then_with_their_number(log: list[dict[str, A
 
 
 def test_a_resolver_that_always_fails_does_not_fill_the_log(log: list[dict[str, Any]]) -> None:
-    arbiter = Arbiters({"broken": Broken()}, Clock()).of("carts", "broken")
+    arbiter = ConflictResolvers({"broken": Broken()}, Clock()).of("carts", "broken")
     for number in range(REPORTS_MAX_COUNT * 3):
         assert arbiter.resolve("carts", b"%d" % number, ONE, OTHER) is None
     faults = [event for event in log if "fault" in event]
@@ -52,5 +52,5 @@ def test_a_resolver_that_always_fails_does_not_fill_the_log(log: list[dict[str, 
 
 
 def test_a_node_that_lacks_a_resolver_says_so(log: list[dict[str, Any]]) -> None:
-    assert Arbiters({}, Clock()).of("carts", "union").lacks_resolver
+    assert ConflictResolvers({}, Clock()).of("carts", "union").lacks_resolver
     assert [(event["store"], event["resolver"]) for event in log] == [("carts", "union")]

@@ -185,7 +185,7 @@ def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network)
     cluster.write(KEYS[:1], b"before")
     cluster.quiet()
     writer, replica = cluster.holders(KEYS[0])
-    writer.replication.changes.halfway = lambda: True
+    writer.replication.changes.script_suspended = lambda: True
     writer.store().put(KEYS[0], b"halfway")
     results: list[bool] = []
     for node, peer in ((writer, replica), (replica, writer)):
@@ -194,7 +194,7 @@ def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network)
         )
     net.run(0.3)
     assert (replica.store().get(KEYS[0]), results) == (b"before", [])
-    writer.replication.changes.halfway = lambda: False
+    writer.replication.changes.script_suspended = lambda: False
     net.until(lambda: results == [True, True])
     assert replica.store().get(KEYS[0]) == b"halfway"
 
@@ -255,7 +255,7 @@ def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_m
 
     for node in cluster.nodes:
         node.store()._tombstones.ttl_ms = 1000
-        node.replication.repair.heard_until = lambda: None if is_there else 0
+        node.replication.repair.deletions_seen_until = lambda: None if is_there else 0
     cluster.write(KEYS)
     cluster.sync()
     is_there = False

@@ -9,7 +9,7 @@ import pytest
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.tracking import TrackedElsewhere
 from hypercache.proxy.near_cache.invalidator import NearPusher
-from hypercache.replication.tracking import Tracked
+from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.wire import Capability
@@ -46,7 +46,7 @@ class Told:
         self.net = Net(2)
         self.changes: dict[int, Changes] = {}
         self.elsewhere: dict[int, TrackedElsewhere] = {}
-        self.tracked: dict[int, Tracked] = {}
+        self.tracked: dict[int, TrackingSink] = {}
         for number, node in self.net.nodes.items():
             self._equip(number, node)
         self.links = {(a, b): Link(self.net, self._taker(a, b)) for a in self.net.nodes for b in self.net.nodes if a != b}
@@ -64,7 +64,7 @@ class Told:
         server.trackers.clock = clock
         server.near = NearPusher(changes, clock=clock, view_of=lambda slot: 1)
         self.elsewhere[number] = TrackedElsewhere(server.trackers)
-        self.tracked[number] = Tracked(server.trackers, changes)
+        self.tracked[number] = TrackingSink(server.trackers, changes)
         node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.poke)
 
     def _taker(self, sender: int, receiver: int) -> Callable[[Any], None]:

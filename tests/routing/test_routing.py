@@ -187,11 +187,11 @@ def test_a_replica_does_not_count_what_its_primary_counts() -> None:
 @pytest.mark.parametrize(("level", "left"), [("async", set()), ("quorum", {b"k"})])
 def test_all_stores_are_emptied_those_too_whose_definition_is_yet_to_come(level: str, left: set[bytes], nodes: int) -> None:
     node = Net(nodes).nodes[1]
-    node.keyspace.begin_filling(None)
+    node.keyspace.begin_loading(None)
     aside = node.keyspace.fill("books")
     assert aside is not None
     aside.put(b"k", b"v")
-    node.keyspace.end_filling()
+    node.keyspace.end_loading()
     assert node.client().run("FLUSHALL") == OK
     node.keyspace.define("books", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, level=level)
     assert set(aside.keys()) == left

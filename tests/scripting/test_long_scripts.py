@@ -250,7 +250,7 @@ def test_what_a_script_changes_is_told_whole() -> None:
 
     changes = Changes(node.keyspace, node.net.clock)
     changes.add(Copies())
-    changes.halfway = lambda: node.server.scheduler.suspended
+    changes.script_suspended = lambda: node.server.scheduler.suspended
     node.server.scheduler.on_idle = changes.poke
     client = node.client()
     client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} redis.call('set', 'b', 1)", 0))

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hypercache.changes.apply import Applier
-from hypercache.changes.message_builder import Framer
+from hypercache.changes.message_builder import RequestBuilder
 from hypercache.changes.outbox import Change
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace, Store
@@ -240,7 +240,7 @@ class Cluster:
             store.backing = Tier()
             self.stores.append(store)
         self.appliers = [Applier(space) for space in self.spaces]
-        self.framer = Framer(extended=True, max_frame=1 << 20)
+        self.framer = RequestBuilder(extended=True, max_frame=1 << 20)
         self.tier: dict[bytes, tuple[bytes | None, int]] = {}
         self.primary = 0
         self.messages: list[tuple[int, bytes]] = []

@@ -48,5 +48,5 @@ def test_a_joint_digest_is_the_sum_of_those_of_its_slots_after_any_change(change
 def test_no_slot_is_looked_at_again_while_nothing_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
     before = store.joint_digest(SLOTS, 100)
-    monkeypatch.delattr("hypercache.store.slot_ops.Slotwise.slot_digest")
+    monkeypatch.delattr("hypercache.store.slot_ops.SlotOperations.slot_digest")
     assert store.joint_digest(SLOTS, 100) == before

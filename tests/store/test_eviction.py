@@ -259,7 +259,7 @@ def test_copies_take_of_a_nodes_own_records_until_these_are_a_quarter_and_leave_
     copies = [key for key in keys if not slot_of(key) % 2]
     taken = 0
     for key in copies:
-        if not keyspace.has_room_for_copy(store):
+        if not keyspace.evict_for_replica(store):
             break
         store.apply_put(key, bytes(500), 0, store.next_stamp())
         taken += 1

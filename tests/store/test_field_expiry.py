@@ -52,7 +52,7 @@ def test_where_writes_alone_delete_parts_go_by_a_write_too() -> None:
     store.advance(NOW + 10)
     store.tend(never)
     assert store.dirty == {}
-    assert store.expire_parts() == 1
+    assert store.expire_fields() == 1
     assert stamp_of(store, b"k") >= stamp + STAMP_STEP
     assert store.dirty == {b"k": 0}
 
@@ -66,7 +66,7 @@ def test_others_look_past_it_and_change_nothing(level: str) -> None:
     store.advance(NOW + 20)
     assert seen(store) is None
     store.tend(never)
-    assert store.expire_parts() == 0
+    assert store.expire_fields() == 0
     assert (store.dirty, stamp_of(store, b"k"), len(store)) == ({}, stamp, 1)
 
 

@@ -97,6 +97,6 @@ def test_every_store_gets_the_guards_that_are_for_it() -> None:
     assert guards[0] is log
     assert guards[1].guards == (log, quorum)
     levels["default"] = True
-    keyspace.guard_again()
+    keyspace.refresh_guards()
     guards = [default.guard]
     assert guards[0].guards == (log, quorum)

@@ -119,7 +119,7 @@ def test_to_look_at_slots_brings_nothing_back_that_a_flush_left() -> None:
     stamp = store.next_stamp()
     store.put(b"later", b"v")
     store.apply_flush(stamp)
-    assert store.slots_shown()
+    assert store.nonempty_slots()
     store.scan(0, 1)
     store.count_among(bytes([1]) * 16384)
     assert store.settles

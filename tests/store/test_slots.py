@@ -406,7 +406,7 @@ def test_a_store_is_a_dictionary_whose_slots_can_be_dropped(steps: list[tuple[st
             store.tend(never)
         assert {each: store.peek(each) for each in keys if store.contains(each)} == model
         assert store.slots_in_use() == sorted({slot_of(each) for each in model})
-        assert set(slots_in(store.slots_shown())) == {*store.slots_in_use(), *store.tombstone_slots()}
+        assert set(slots_in(store.nonempty_slots())) == {*store.slots_in_use(), *store.tombstone_slots()}
         assert len(store) == len(model)
     store.discard_all()
     store.tend(never)

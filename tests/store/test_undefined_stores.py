@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 def with_one_aside() -> tuple[Keyspace, Store]:
     keyspace = make_keyspace()
-    keyspace.begin_filling(None)
+    keyspace.begin_loading(None)
     store = keyspace.fill("books")
     assert store is not None
-    keyspace.end_filling()
+    keyspace.end_loading()
     assert keyspace.aside == {"books": store}
     return keyspace, store
 

@@ -13,7 +13,7 @@ TTL_MS = 60_000
 
 def versioned() -> Store:
     store = make(replicating=True, tombstone_ttl_ms=TTL_MS)
-    store.arbiter = object()
+    store.conflict_resolver = object()
     return store
 
 

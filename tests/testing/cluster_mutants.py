@@ -8,7 +8,7 @@ from unittest.mock import patch
 from hypercache.changes import message_builder
 from hypercache.cluster_state import ring_actions
 from hypercache.replication.stream.feed import Feed
-from hypercache.replication.sync.catch_up import CatchingUp
+from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.repair import Repair
 from hypercache.resp.commands.cluster import shard_queries
@@ -28,7 +28,7 @@ def a_new_primary_does_not_wait_for_the_old_one() -> list[Any]:
 @mutant
 def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
     # It is so at once, and says that it lacks nothing.
-    return [patch.object(CatchingUp, "is_in_sync", True), patch.object(CatchingUp, "_look", lambda self, view: None)]
+    return [patch.object(CatchUp, "is_in_sync", True), patch.object(CatchUp, "_look", lambda self, view: None)]
 
 
 @mutant
@@ -53,7 +53,7 @@ def slots_that_were_given_up_stay() -> list[Any]:
 
 @mutant
 def a_flush_is_told_to_nobody_who_was_away() -> list[Any]:
-    return [patch.object(Feed, "tell_floors", lambda self, stores: None), patch.object(Feed, "flushed", lambda self, store: None)]
+    return [patch.object(Feed, "send_floors", lambda self, stores: None), patch.object(Feed, "flushed", lambda self, store: None)]
 
 
 @mutant

@@ -15,7 +15,7 @@ cdef size_t UNANSWERED_COUNT = JOINT_ANSWERS_COUNT
 
 @cython.final
 cdef class Target:
-    """The store that receives a link's records, and its acceptance limits (`hypercache.changes.apply.Applier.open_run`)."""
+    """The store that receives a link's records, and its acceptance limits (`hypercache.changes.apply.Applier.open_batch`)."""
 
     cdef bytes name
     cdef object keyspace, store, has_room

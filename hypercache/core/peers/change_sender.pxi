@@ -79,7 +79,7 @@ cdef class Teller:
         plan_for: returns a table's `ReplicationPlan`, or None if the fast path does not apply now.
         traced: the changed keys that are traced.
         deletion_of: as in `hypercache.changes.message_builder`.
-        make_change, make_keys, make_sent: the classes of window entries: `Change`, `Alike` and `Sent`.
+        make_change, make_keys, make_sent: the classes of window entries: `Change`, `KeyBatch` and `Sent`.
     """
 
     cdef dict plans, stores
@@ -95,7 +95,8 @@ cdef class Teller:
         cdef Plan plan
         cdef dict dirty = table.dirty
         cdef list keys, left
-        if not table.direct or table.received or table.lapsed or dirty is None or self.traced.held or self.changes.halfway():
+        if (not table.direct or table.received or table.lapsed or dirty is None or self.traced.held
+                or self.changes.script_suspended()):
             return
         plan = self.plans.get(table)
         if plan is None or plan.replicas != plan.store.replicas:

@@ -130,7 +130,7 @@ class StoreLog(Sink):
         """Queue keys replicated from other nodes."""
         self._pending_of(store).keys.add_copies(None, keys)
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Write this reactor iteration's changes, unless the disk is busy."""
         if not self._busy:
             self._advance()
@@ -411,7 +411,7 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
-        large = record.size >= AMENDED_VALUE_MIN_BYTES and store.arbiter is None
+        large = record.size >= AMENDED_VALUE_MIN_BYTES and store.conflict_resolver is None
         if change.follows and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):

@@ -34,7 +34,7 @@ class FoundLevels(NamedTuple):
 
 
 class StoreLevels:
-    """Persists the synced epochs of a node's quorum stores (`hypercache.replication.quorum.contracts.Keeping`)."""
+    """Persists the synced epochs of a node's quorum stores (`hypercache.replication.quorum.contracts.QuorumPersistence`)."""
 
     def __init__(self) -> None:
         # Whether acknowledgements wait for the disk, so that the next start recovers all acknowledged writes.

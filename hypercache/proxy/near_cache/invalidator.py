@@ -87,9 +87,9 @@ class NearPusher(Sink):
         # Earlier changes by other clients must still be reported.
         self._changes.drain()
         reply = run()
-        self._changes.told_by = peer, keys
+        self._changes.invalidated_by = peer, keys
         self._changes.drain()
-        self._changes.told_by = None, frozenset()
+        self._changes.invalidated_by = None, frozenset()
         return reply
 
     def track(self, peer: Any, store: Any, keys: Iterable[bytes]) -> None:
@@ -145,7 +145,7 @@ class NearPusher(Sink):
             if state is not None:
                 self._invalidate_store(state)
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Send the pending invalidations."""
         self.push()
 
@@ -179,7 +179,7 @@ class NearPusher(Sink):
     # Internals
 
     def _invalidate(self, store: str, keys: Iterable[bytes]) -> None:
-        origin, own = self._changes.told_by
+        origin, own = self._changes.invalidated_by
         for link, by_store in self._subscribers.items():
             state = by_store.get(store)
             if state is None or not state.keys:

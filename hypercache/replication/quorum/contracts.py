@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 
-class Keeping(Protocol):
+class QuorumPersistence(Protocol):
     """What a node keeps of its stores over a restart; `hypercache.persistence.stores.synced_epochs.StoreLevels` is the one.
 
     Attributes:
@@ -41,21 +41,21 @@ class Keeping(Protocol):
         ...
 
 
-class Forgetful:
+class NoPersistence:
     """Keeps nothing."""
 
     waits = False
 
     def wait(self, done: Callable[[bool], None]) -> bool:
-        """Wait for nothing (`Keeping`)."""
+        """Wait for nothing (`QuorumPersistence`)."""
         return False
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Know of nothing (`Keeping`)."""
+        """Know of nothing (`QuorumPersistence`)."""
         return {}
 
     def keep(self, store: str, levels: SlotViews) -> None:
-        """Keep nothing (`Keeping`)."""
+        """Keep nothing (`QuorumPersistence`)."""
 
 
 class QuorumNode(Protocol):
@@ -70,7 +70,7 @@ class QuorumNode(Protocol):
 
     own_id: int
     version: int
-    keeping: Keeping
+    keeping: QuorumPersistence
     replay: Replay | None
 
     def seconds(self) -> float:
@@ -96,7 +96,7 @@ class QuorumNode(Protocol):
         """Send another node something, or lose it."""
         ...
 
-    def stir(self) -> None:
+    def schedule_send(self) -> None:
         """Have what was gathered sent at the end of this turn of the reactor."""
         ...
 

@@ -27,7 +27,7 @@ LEFT_OVER: Final = 1
 """The synced epoch of what an operator has taken for all there is. No real one has it: the first ring is older than any store."""
 
 
-class Comparing:
+class DigestComparer:
     """The comparisons of a primary with its replicas, one message a replica and a turn of the reactor."""
 
     def __init__(self, primary: QuorumPrimary, levels: SlotViews) -> None:
@@ -70,7 +70,7 @@ class Comparing:
         """Note that a replica holds it."""
         primary = self._primary
         done = [slot for slot in slots if self._confirming.pop((slot, node_id), None) is not None]
-        for epoch, some in primary.in_step.sorted(done).items():
+        for epoch, some in primary.epoch_groups.sorted(done).items():
             primary.heard(epoch, some, lambda each: each.confirmed(node_id))
 
     def sweep(self, node_id: int, slots: list[int]) -> None:
@@ -106,7 +106,7 @@ class Comparing:
         """Compare some more slots with a node that was away."""
         primary, slots = self._primary, self._sweeps[node_id]
         batch, self._sweeps[node_id] = slots[:QUORUM_SWEEP_SLOTS_COUNT], slots[QUORUM_SWEEP_SLOTS_COUNT:]
-        for epoch, some in primary.in_step.sorted(batch).items():
+        for epoch, some in primary.epoch_groups.sorted(batch).items():
             if epoch.serves and node_id in epoch.quorum.level:
                 self.repair(some, epoch, node_id)
         if not self._sweeps[node_id] or not primary.is_linked(node_id):
@@ -121,7 +121,7 @@ class Comparing:
                 asked[slot] = alone
             else:
                 asked[slot] = before[0] if attempt == REPAIR else attempt, epoch, repair or before[2]
-        self._primary.stir()
+        self._primary.schedule_send()
 
     def send(self) -> None:
         """Send what was gathered in this turn of the reactor."""
@@ -177,7 +177,7 @@ class Comparing:
                 elif each is not None:
                     told[each] = [slot]
             for (epoch, attempt), some in told.items():
-                still = primary.in_step.sorted_still(dict.fromkeys(some, epoch))
+                still = primary.epoch_groups.group_current(dict.fromkeys(some, epoch))
                 for present, its_slots in still.items():
                     self._told(node_id, present, its_slots, attempt, held)
 

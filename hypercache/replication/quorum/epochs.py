@@ -74,7 +74,7 @@ class Epochs:
                 found[epoch] = [slot]
         return found
 
-    def sorted_still(self, told: Mapping[int, Epoch]) -> dict[Epoch, list[int]]:
+    def group_current(self, told: Mapping[int, Epoch]) -> dict[Epoch, list[int]]:
         """Sort slots by the epochs that they have by now, but for those that have begun anew since they had the given ones."""
         return self.sorted([slot for slot, epoch in told.items() if self.is_in(slot, epoch)])
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _MESSAGE_MAX_BYTES: Final = TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES
 
 
-class Told(msgspec.Struct, frozen=True, gc=False):
+class SentChange(msgspec.Struct, frozen=True, gc=False):
     """A change that a replica was told, with the epoch that it was made in."""
 
     slot: int
@@ -47,7 +47,7 @@ class Primary(Protocol):
     """What a feed needs of the primary (`hypercache.replication.quorum.primary.QuorumPrimary`)."""
 
     epochs: dict[int, Epoch]
-    in_step: Epochs
+    epoch_groups: Epochs
     store: Store
 
     @property
@@ -63,15 +63,15 @@ class Primary(Protocol):
         """Ask another node something; the sink takes the answer, None where none is to be had. False where it is away."""
         ...
 
-    def acknowledged(self, node_id: int, changes: Iterable[Told]) -> None:
+    def acknowledged(self, node_id: int, changes: Iterable[SentChange]) -> None:
         """Note that a node holds changes."""
         ...
 
-    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[Told, QuorumRecord]:
+    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
         """Return what a key is now."""
         ...
 
-    def held_later(self, node_id: int, change: Told, stamp: int) -> None:
+    def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Note that a node holds a key under a later stamp."""
         ...
 
@@ -114,7 +114,7 @@ class QuorumFeed:
     def _send_next(self, now: float) -> None:
         """Send what waits of the next slots, as it is now: in one message, but for a long value."""
         primary, node_id = self._primary, self._node_id
-        changes: list[Told] = []
+        changes: list[SentChange] = []
         records: list[QuorumRecord] = []
         size = 0
         deleted = self._deleted() if self._refused else None
@@ -162,7 +162,7 @@ class QuorumFeed:
                 gone.append((slot, deleted))
         return gone
 
-    def _shortened(self, change: Told, record: QuorumRecord) -> QuorumRecord:
+    def _shortened(self, change: SentChange, record: QuorumRecord) -> QuorumRecord:
         """Return of a long value what has changed it, where the replica has what was there before; remember what it has then."""
         acknowledged, key = self._acknowledged, change.key
         stands = acknowledged.of("", key)
@@ -173,7 +173,7 @@ class QuorumFeed:
             acknowledged.forget("", key)
         return record
 
-    def _send(self, changes: list[Told], records: list[QuorumRecord], now: float) -> None:
+    def _send(self, changes: list[SentChange], records: list[QuorumRecord], now: float) -> None:
         primary = self._primary
 
         def answered(answer: Message | None) -> None:
@@ -186,7 +186,7 @@ class QuorumFeed:
             self.retry_at = now + QUORUM_RETRY_SECONDS
             self._again(changes)
 
-    def _answered(self, changes: list[Told], answer: Message | None) -> None:
+    def _answered(self, changes: list[SentChange], answer: Message | None) -> None:
         primary = self._primary
         self._refused = isinstance(answer, QuorumWritten) and answer.status != Status.SUCCESS
         if self._refused or not isinstance(answer, QuorumWritten):
@@ -199,14 +199,14 @@ class QuorumFeed:
             if stamp < change.stamp:
                 # It lacks what the change was made of.
                 self._again((change,))
-            elif primary.in_step.is_in(change.slot, change.epoch):
+            elif primary.epoch_groups.is_in(change.slot, change.epoch):
                 primary.held_later(self._node_id, change, stamp)
         primary.acknowledged(
             self._node_id, [each for place, each in enumerate(changes) if place not in later] if later else changes
         )
 
-    def _again(self, changes: Iterable[Told]) -> None:
+    def _again(self, changes: Iterable[SentChange]) -> None:
         for change in changes:
             self._acknowledged.forget("", change.key)
-            if self._primary.in_step.is_in(change.slot, change.epoch):
+            if self._primary.epoch_groups.is_in(change.slot, change.epoch):
                 self.add(change.slot, {change.key: COPIED})

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.net.peers.factory import PeerContext
-    from hypercache.replication.quorum.lease_service import LeaseDesk
+    from hypercache.replication.quorum.lease_service import LeaseService
     from hypercache.replication.quorum.manager import QuorumStores
     from hypercache.replication.quorum.pause import HandoverPause
     from hypercache.wire.messages import LeaseResponse, QuorumPaused
@@ -59,7 +59,7 @@ class LeaseHandler:
     message_type = LeaseRequest.TYPE
     requires_auth = True
 
-    def __init__(self, desk: LeaseDesk) -> None:
+    def __init__(self, desk: LeaseService) -> None:
         self._desk = desk
 
     def handle(self, context: PeerContext, message: LeaseRequest) -> GenericError | LeaseResponse | Deferred[LeaseResponse]:
@@ -86,7 +86,7 @@ class PauseHandler:
         return self._pause.pause(context.node_id)
 
 
-def quorum_handlers(stores: QuorumStores, desk: LeaseDesk) -> list[Any]:
+def quorum_handlers(stores: QuorumStores, desk: LeaseService) -> list[Any]:
     """Return the handlers of a node."""
     return [
         QuorumHandler(stores, QuorumCompare.TYPE, "compare"),

@@ -68,7 +68,7 @@ class Log(Protocol):
         ...
 
 
-class LeaseDesk:
+class LeaseService:
     """The leader's side."""
 
     def __init__(self, log: Log, *, seconds: float, clock: Any) -> None:
@@ -127,7 +127,7 @@ class LeaseDesk:
             self._answers.pop(exchange).callback(_refused(ErrorCode.NOT_LEADER, self._log.state))
 
 
-class LeaseKeeper:
+class LeaseRenewer:
     """The holder's side: asks again before its lease ends.
 
     Args:
@@ -141,7 +141,7 @@ class LeaseKeeper:
         stores: QuorumStores,
         boot: int,
         log: Log,
-        desk: LeaseDesk,
+        desk: LeaseService,
         *,
         link_to: Callable[[int], PeerLink | None],
         seconds: float,

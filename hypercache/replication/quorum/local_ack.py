@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     Call = Callable[[list[Any]], None]
 
 
-class OwnCopy:
+class LocalAcks:
     """What is to follow once the disk has what is held here by then; at once, where nobody waits for the disk.
 
     While the disk is full it is tried again, so that a node without room counts in no majority.

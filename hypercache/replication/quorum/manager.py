@@ -25,7 +25,7 @@ from hypercache.limits import (
     TRANSFER_MAX_BYTES,
 )
 from hypercache.net.reactor.periodic import Duty
-from hypercache.replication.quorum.contracts import Forgetful
+from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Lease
 from hypercache.replication.quorum.model.pending_writes import is_majority
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.cluster_state.state import ControlState, StoreDefinition
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication.quorum.contracts import Keeping
+    from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
     from hypercache.store import Keyspace, Store
@@ -102,7 +102,7 @@ class QuorumStores(Sink):
         self.stores: dict[str, QuorumStore] = {}
         self.value_max = value_max
         self.has_majorities = False
-        self.keeping: Keeping = Forgetful()
+        self.keeping: QuorumPersistence = NoPersistence()
         self.replay: Replay | None = None
         self.wants_lease: Callable[[], None] = _nobody
         self.opened: Callable[[], None] = _nobody
@@ -173,7 +173,7 @@ class QuorumStores(Sink):
             former = before.stores.get(name)
             new = name in made and seen and was_registered and (former is None or former.created_index != store.created)
             if new:
-                store.new_here(view)
+                store.mark_created(view)
             if wanted[name].accepted_index != store.accepted:
                 store.accept_loss(view, wanted[name].accepted_index, registered=self.registered and seen)
             store.become(
@@ -190,14 +190,14 @@ class QuorumStores(Sink):
         if self.stores != opened:
             patience = self._timeout * _PATIENCE_SHARE
             self._guards = {name: QuorumGuard(self, store.primary, patience) for name, store in self.stores.items()}
-            self._keyspace.guard_again()
+            self._keyspace.refresh_guards()
             self.opened()
         for primary in gone:
             # Not before: who is answered may ask something else at once.
             primary.give_up(list(primary.epochs))
         self._take_held()
         self.pause.ring_changed()
-        self.stir()
+        self.schedule_send()
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Call ``propose``, whose entry may change primaries, at a moment when no write is pending; return its result."""
@@ -205,7 +205,7 @@ class QuorumStores(Sink):
 
     def _is_drained(self) -> bool:
         """Return whether waiting longer would save no reply."""
-        waits = self._changes.halfway() or any(store.primary.pending.waiting for store in self.stores.values())
+        waits = self._changes.script_suspended() or any(store.primary.pending.waiting for store in self.stores.values())
         return not (waits and self.has_majorities)
 
     def _open(self, name: str, definition: StoreDefinition, state: ControlState) -> bool:
@@ -297,7 +297,7 @@ class QuorumStores(Sink):
         if link is not None and self.is_linked(node_id):
             link.send(message)
 
-    def stir(self) -> None:
+    def schedule_send(self) -> None:
         """Have what was gathered sent at the end of this turn of the reactor."""
         if not self._stirred:
             self._stirred = True
@@ -318,7 +318,7 @@ class QuorumStores(Sink):
 
     # What changes here
 
-    def minds(self, store: Store) -> bool:
+    def wants_changes(self, store: Store) -> bool:
         """Say whether a store is one of these (`Sink`)."""
         return store.level == QUORUM
 
@@ -330,7 +330,7 @@ class QuorumStores(Sink):
             if deadlines:
                 part.primary.changed(deadlines)
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Send at once what the turn has changed (`Sink`)."""
         if self._stirred:
             self._send()
@@ -459,7 +459,7 @@ class QuorumStores(Sink):
 
     # Figures
 
-    def reaches_enough(self) -> bool:
+    def can_reach_majority(self) -> bool:
         """Say whether this node may be a primary: not once it was without the majority of a slot for as long as a lease."""
         return self._cut_off_since is None or self.seconds() - self._cut_off_since < self._lease_seconds
 

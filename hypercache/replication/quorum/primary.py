@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import stamp_in
 from hypercache.limits import QUORUM_EXPIRE_COUNT
-from hypercache.replication.quorum.digest_compare import Comparing
+from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs
-from hypercache.replication.quorum.feed import QuorumFeed, Told
-from hypercache.replication.quorum.local_ack import OwnCopy
+from hypercache.replication.quorum.feed import QuorumFeed, SentChange
+from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
 from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Serve, Settle, Take
 from hypercache.replication.quorum.records import rewrite, stamp_of, told
-from hypercache.replication.quorum.replica_sync import Syncing
-from hypercache.replication.quorum.takeover_pull import Taking
+from hypercache.replication.quorum.replica_sync import ReplicaSyncer
+from hypercache.replication.quorum.takeover_pull import TakeoverPuller
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class QuorumPrimary:
     Attributes:
         own_id: this node.
         store: as given.
-        in_step: the epochs of the slots that this node is the primary of.
+        epoch_groups: the epochs of the slots that this node is the primary of.
         epochs: the same by slot; not to be changed.
         pending: which changes wait for a majority, and who waits for them.
         owned: 1 for each slot that is served here, as far as the slot goes. It is changed in place.
@@ -68,22 +68,22 @@ class QuorumPrimary:
     def __init__(self, node: QuorumNode, store: Store, levels: SlotViews, *, outbox_max: int) -> None:
         self.own_id = node.own_id
         self.store = store
-        self.in_step = Epochs()
-        self.epochs = self.in_step.by_slot
+        self.epoch_groups = Epochs()
+        self.epochs = self.epoch_groups.by_slot
         self.pending = PendingWrites(node.own_id)
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)
         self.takeovers = 0
-        self.comparing = Comparing(self, levels)
-        self.taking = Taking(self)
-        self.syncing = Syncing(self)
+        self.comparing = DigestComparer(self, levels)
+        self.taking = TakeoverPuller(self)
+        self.syncing = ReplicaSyncer(self)
         self._node = node
         self._levels = levels
-        self._own = OwnCopy(node)
+        self._own = LocalAcks(node)
         self._outbox_max = outbox_max
         self._feeds: dict[int, QuorumFeed] = {}
         # While all feeds are sent: what one was told of a key, for the others.
-        self._told: dict[bytes, tuple[Told, QuorumRecord]] = {}
+        self._told: dict[bytes, tuple[SentChange, QuorumRecord]] = {}
         # The epochs that want to hear the time, and when.
         self._restless: dict[Epoch, float] = {}
 
@@ -106,9 +106,9 @@ class QuorumPrimary:
         """Ask another node something; the sink takes the answer, None where none is to be had. False where it is away."""
         return self._node.ask(node_id, message, sink)
 
-    def stir(self) -> None:
+    def schedule_send(self) -> None:
         """Have what was gathered sent at the end of this turn of the reactor."""
-        self._node.stir()
+        self._node.schedule_send()
 
     # Epochs
 
@@ -120,7 +120,7 @@ class QuorumPrimary:
             self.unserved[slot] = 1
         for level, some in by_level.items():
             epoch = Epoch(self.own_id, acting, level=level, until=until, now=self.now(), former=former)
-            self.in_step.begin(epoch, some)
+            self.epoch_groups.begin(epoch, some)
             self._restless[epoch] = epoch.due
             self._do(epoch, epoch.start())
 
@@ -136,7 +136,7 @@ class QuorumPrimary:
         gone = set(slots)
         if not gone:
             return
-        for epoch in self.in_step.end(gone):
+        for epoch in self.epoch_groups.end(gone):
             self._restless.pop(epoch, None)
         for slot in gone:
             self.owned[slot] = self.unserved[slot] = 0
@@ -163,7 +163,7 @@ class QuorumPrimary:
 
     def _part(self, epoch: Epoch, slots: Collection[int]) -> Epoch:
         """Return an epoch that these slots share with no others."""
-        part = self.in_step.part(epoch, slots)
+        part = self.epoch_groups.part(epoch, slots)
         if part is not epoch:
             self.pending.move(slots, part.quorum)
             if epoch in self._restless:
@@ -172,25 +172,25 @@ class QuorumPrimary:
 
     def _do(self, epoch: Epoch, effects: Iterable[Effect]) -> None:
         """Do what an epoch wants to be done, for all its slots."""
-        slots = self.in_step.slots_of(epoch)
+        slots = self.epoch_groups.slots_of(epoch)
         for effect in effects:
             if isinstance(effect, Probe):
                 self.comparing.probe(slots, epoch, effect)
             elif isinstance(effect, Take):
                 self.taking.add(slots, effect)
-                self.stir()
+                self.schedule_send()
             elif isinstance(effect, Settle):
                 for slot in slots:
                     self._levels.reach(slot, epoch.acting.epoch)
                 self._own.then([("settled", slot) for slot in slots], partial(self._settled, epoch))
-                self.stir()
+                self.schedule_send()
             elif isinstance(effect, Serve):
                 self.takeovers += len(slots)
                 for slot in slots:
                     self.pending.open(slot, epoch.quorum)
             elif isinstance(effect, Confirm) and effect.node == self.own_id:
                 self._own.then([("confirmed", slot) for slot in slots], partial(self._confirmed, epoch))
-                self.stir()
+                self.schedule_send()
             elif isinstance(effect, Confirm):
                 self.comparing.confirm(slots, epoch, effect.node)
             else:
@@ -204,16 +204,16 @@ class QuorumPrimary:
             self._restless[epoch] = epoch.due
 
     def _settled(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.in_step.sorted_still({slot: epoch for _, slot in about}).items():
+        for part, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
             self.heard(part, slots, lambda each: each.heard(self.own_id, each.acting.epoch))
 
     def _confirmed(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.in_step.sorted_still({slot: epoch for _, slot in about}).items():
+        for part, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
             self.heard(part, slots, lambda each: each.confirmed(self.own_id))
 
     def lost(self, node_id: int) -> None:
         """Note that a node has started anew: what it had acknowledged proves nothing of what it holds."""
-        for epoch, slots in list(self.in_step.items()):
+        for epoch, slots in list(self.epoch_groups.items()):
             if node_id in epoch.acting.nodes:
                 self.heard(epoch, slots, lambda each: each.heard(node_id, 0))
         self.comparing.lost(node_id)
@@ -221,21 +221,21 @@ class QuorumPrimary:
 
     def met(self, node_id: int) -> None:
         """Note that a node can be reached again."""
-        self._restless.update((epoch, epoch.due) for epoch, _ in self.in_step.items() if node_id in epoch.acting.nodes)
+        self._restless.update((epoch, epoch.due) for epoch, _ in self.epoch_groups.items() if node_id in epoch.acting.nodes)
         feed = self._feeds.get(node_id)
         if feed is not None:
             feed.retry_at = 0.0
         self.comparing.sweep(node_id, self._shared_with(node_id))
-        self.stir()
+        self.schedule_send()
 
     def _shared_with(self, node_id: int) -> list[int]:
-        return [slot for epoch, slots in self.in_step.items() if node_id in epoch.acting.nodes for slot in slots]
+        return [slot for epoch, slots in self.epoch_groups.items() if node_id in epoch.acting.nodes for slot in slots]
 
     def unready(self, *, lost: bool) -> int:
         """Return how many slots keep the pending plan from becoming active; ``lost``: what is not served does not count."""
         return sum(
             len(slots)
-            for epoch, slots in self.in_step.items()
+            for epoch, slots in self.epoch_groups.items()
             if epoch.acting.planned and epoch.ready != epoch.acting.view and (epoch.serves or not lost)
         )
 
@@ -254,7 +254,7 @@ class QuorumPrimary:
         store = self.store
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
-        store.expire_parts(QUORUM_EXPIRE_COUNT)
+        store.expire_fields(QUORUM_EXPIRE_COUNT)
         for epoch in [epoch for epoch, due in self._restless.items() if due <= now]:
             self._do(epoch, epoch.tick(now))
             if self._is_quiet(epoch):
@@ -284,12 +284,12 @@ class QuorumPrimary:
         finally:
             self._told.clear()
 
-    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[Told, QuorumRecord]:
+    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
         """Return what a key is now, for a feed that is being sent."""
         found = self._told.get(key)
         if found is None:
             record = told(self.store, key)
-            found = self._told[key] = Told(slot, key, stamp_in(record), epoch), record
+            found = self._told[key] = SentChange(slot, key, stamp_in(record), epoch), record
         return found
 
     # Changes
@@ -310,7 +310,7 @@ class QuorumPrimary:
             if epoch.serves:
                 self._write(slot, key, stamp, epoch)
             self._tell_all(slot, key, epoch)
-        self.stir()
+        self.schedule_send()
         # At once: what the disk is about to write has it already.
         self._own.wait()
 
@@ -320,9 +320,9 @@ class QuorumPrimary:
         if done := self.pending.write(slot, key, stamp, held=not waits):
             self._release(done)
         if waits:
-            self._own.then((key,), partial(self._holds, Told(slot, key, stamp, epoch)))
+            self._own.then((key,), partial(self._holds, SentChange(slot, key, stamp, epoch)))
 
-    def _holds(self, change: Told, about: object) -> None:
+    def _holds(self, change: SentChange, about: object) -> None:
         self.acknowledged(self.own_id, (change,))
 
     def _tell_all(self, slot: int, key: bytes, epoch: Epoch) -> None:
@@ -341,11 +341,11 @@ class QuorumPrimary:
         if self.pending.is_pending(slot, key):
             self._write(slot, key, stamp, epoch)
         self._tell_all(slot, key, epoch)
-        self.stir()
+        self.schedule_send()
 
-    def acknowledged(self, node_id: int, changes: Iterable[Told]) -> None:
+    def acknowledged(self, node_id: int, changes: Iterable[SentChange]) -> None:
         """Note that a node holds changes; those of a former epoch count for nothing."""
-        pending, is_in = self.pending, self.in_step.is_in
+        pending, is_in = self.pending, self.epoch_groups.is_in
         done: list[object] = []
         for change in changes:
             if not pending.count:
@@ -355,7 +355,7 @@ class QuorumPrimary:
         # Last: who is answered may ask something else at once.
         self._release(done)
 
-    def held_later(self, node_id: int, change: Told, stamp: int) -> None:
+    def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Note that a node holds a key under a later stamp: what is held here is written above it."""
         epoch = self.epochs[change.slot]
         if stamp > stamp_of(self.store, change.key) and epoch.phase in SETTLED:

@@ -52,7 +52,7 @@ def digest_of(store: Store, slot: int) -> int:
 
 def digests_of(store: Store, slots: Iterable[int]) -> list[int]:
     """Return `digest_of` each of some slots; most hold nothing."""
-    shown = store.slots_shown().to_bytes(SLOTS)
+    shown = store.nonempty_slots().to_bytes(SLOTS)
     return [digest_of(store, slot) if shown[slot] else 0 for slot in slots]
 
 

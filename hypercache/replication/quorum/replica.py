@@ -6,7 +6,7 @@ from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING
 
-from hypercache.changes.record_batches import take_later
+from hypercache.changes.record_batches import apply_newer_records
 from hypercache.changes.record_codec import AMENDED, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.changes.stamps import halves, is_too_far_ahead
 from hypercache.limits import (
@@ -129,7 +129,7 @@ class QuorumReplica:
         ):
             return QuorumWritten(Status.RETRY_LATER, ())
         records = message.records
-        first = 0 if bounded else take_later(store, records, store.now_ms + _SKEW_MAX_MS)
+        first = 0 if bounded else apply_newer_records(store, records, store.now_ms + _SKEW_MAX_MS)
         for place, record in enumerate(records[first:], first):
             stamp = stamp_in(record)
             if bounded and record.kind != TOMBSTONE:

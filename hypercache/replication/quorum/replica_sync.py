@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from hypercache.replication.quorum.feed import Told
+from hypercache.replication.quorum.feed import SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED
 from hypercache.replication.quorum.records import answer_pull, stamps_of
 from hypercache.replication.sync.pulls import later
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import QuorumLevel, QuorumPull
 
 
-class Syncing:
+class ReplicaSyncer:
     """The answers of a primary to replicas that pull, until they hold them."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
         # What a node must hold once it has taken an answer: by the answer's number.
-        self._rounds: OrderedDict[int, tuple[int, dict[int, Epoch], list[Told], frozenset[int]]] = OrderedDict()
+        self._rounds: OrderedDict[int, tuple[int, dict[int, Epoch], list[SentChange], frozenset[int]]] = OrderedDict()
         self._number = 0
 
     def lost(self, node_id: int) -> None:
@@ -37,7 +37,7 @@ class Syncing:
         """Send a replica what it lacks, and write above what it holds that is not known here."""
         primary = self._primary
         store = primary.store
-        pending: list[Told] = []
+        pending: list[SentChange] = []
         epochs: dict[int, Epoch] = {}
 
         def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
@@ -49,7 +49,9 @@ class Syncing:
             for key in later(theirs, stamps_of(store, theirs)):
                 primary.supersede(slot, epoch, key, theirs[key])
             ours = stamps_of(store, store.slot_keys(slot))
-            pending.extend(Told(slot, key, stamp, epoch) for key, stamp in ours.items() if primary.pending.is_pending(slot, key))
+            pending.extend(
+                SentChange(slot, key, stamp, epoch) for key, stamp in ours.items() if primary.pending.is_pending(slot, key)
+            )
             return later(ours, theirs)
 
         answered, records = answer_pull(store, message, owed)
@@ -69,7 +71,7 @@ class Syncing:
             return
         primary = self._primary
         _, epochs, pending, confirming = owed
-        for epoch, slots in primary.in_step.sorted_still(epochs).items():
+        for epoch, slots in primary.epoch_groups.group_current(epochs).items():
             primary.heard(epoch, slots, lambda each: each.heard(node_id, each.acting.epoch))
             primary.comparing.confirmed(confirming.intersection(slots), node_id)
         primary.acknowledged(node_id, pending)

@@ -86,7 +86,7 @@ class QuorumStore:
         # The version with which each slot's primary came to be that, as far as this node has seen.
         self._since = array("Q", bytes(8 * SLOTS))
 
-    def new_here(self, view: View) -> None:
+    def mark_created(self, view: View) -> None:
         """Take note that the store was made just now: nothing can be lacking of what this node holds of it."""
         for slot in slots_in(view.has(self.replicas)):
             self.levels.reach(slot, view.version)
@@ -170,7 +170,7 @@ class QuorumStore:
         primary, count = self.primary, self.replicas
         same_lists = before is not None and before.table is view.table and before.pending is view.pending
         lists = _Lists(view, count)
-        for epoch, slots in list(primary.in_step.items()):
+        for epoch, slots in list(primary.epoch_groups.items()):
             acting = epoch.acting
             if same_lists:
                 primary.go_on(epoch, slots, Acting(view.version, acting.epoch, view.own_id, acting.active, acting.planned))

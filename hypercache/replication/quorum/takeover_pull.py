@@ -35,7 +35,7 @@ class _Rewritten(msgspec.Struct):
     stamps: dict[bytes, int]
 
 
-class Taking:
+class TakeoverPuller:
     """The slots that a primary is taking from others."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
@@ -94,7 +94,7 @@ class Taking:
                 each.slot
                 for each in answer.slots
                 if each.slot in asked
-                and primary.in_step.is_in(each.slot, epochs[each.slot])
+                and primary.epoch_groups.is_in(each.slot, epochs[each.slot])
                 and self._takes.get(each.slot) is asked[each.slot]
                 and primary.epochs[each.slot].phase is Phase.TAKING
             }
@@ -102,7 +102,7 @@ class Taking:
                 slot = slot_of(record.key)
                 if slot in current:
                     self._adopt(record, slot, effect)
-            for epoch, slots in primary.in_step.sorted(current).items():
+            for epoch, slots in primary.epoch_groups.sorted(current).items():
                 primary.heard(epoch, slots, lambda each: each.taken(node_id, primary.now()))
             for slot in current.intersection(self._rewritten):
                 if slot not in primary.epochs or primary.epochs[slot].phase is not Phase.TAKING:
@@ -110,7 +110,7 @@ class Taking:
             answered = {each.slot for each in answer.slots}
             if answered:
                 self._pulls[node_id].add(effect, [slot for slot in asked if slot not in answered and slot in primary.epochs])
-        primary.stir()
+        primary.schedule_send()
 
     def _stamps_there(self, slot: int, effect: Take) -> dict[bytes, int]:
         """Return the stamps that count in the place of those held, when a slot is taken from a replica."""

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 
-class Owed:
+class Backfill:
     """Keys that a peer is to be sent, each once.
 
     It ends when each is answered. One that the peer does not take now fails the whole: whoever promised it begins again with what

@@ -22,7 +22,7 @@ class _Joint(msgspec.Struct, eq=False):
     numbers: list[int]  # of the requests that it answers
 
 
-class JointAnswers:
+class BatchedAcks:
     """Answers that say that all was taken, each to several requests."""
 
     def __init__(self, clock: Any) -> None:
@@ -70,7 +70,7 @@ class JointAnswers:
             self.end(link)
 
 
-def take_answers(link: PeerLink, answer: RecordsTaken) -> None:
+def handle_batched_acks(link: PeerLink, answer: RecordsTaken) -> None:
     """Give all who have told of these records the answer that they were taken."""
     numbers = answer.numbers
     for number in struct.unpack(f">{len(numbers) // 4}I", numbers[: len(numbers) & ~3]):

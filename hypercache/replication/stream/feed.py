@@ -17,16 +17,16 @@ import msgspec
 from hypercache.backoff import Backoff
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.message_builder import (
-    AMEND,
+    DELTA_APPLY,
     FLUSH_COMMAND,
     SET_KEPT,
-    Framed,
-    Framer,
+    EncodedRequest,
     RecordLike,
+    RequestBuilder,
     SourceStore,
     records_request,
 )
-from hypercache.changes.outbox import COPIED, Alike, Change, Outbox
+from hypercache.changes.outbox import COPIED, Change, KeyBatch, Outbox
 from hypercache.changes.record_batches import PROMPT, tell_records
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.limits import (
@@ -41,8 +41,8 @@ from hypercache.limits import (
     REPLICATION_WINDOW_BYTES,
     REPLICATION_WINDOW_COUNT,
 )
-from hypercache.replication.stream.backfill import Owed
-from hypercache.replication.stream.full_copy import BaseCopy
+from hypercache.replication.stream.backfill import Backfill
+from hypercache.replication.stream.full_copy import FullCopy
 from hypercache.wire import ErrorCode, Message, Operation, Status
 from hypercache.wire.messages import GenericError, ReplicateResponse
 
@@ -63,7 +63,7 @@ _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 
 
-Run = Sequence[tuple[bytes, Change]] | Alike
+Run = Sequence[tuple[bytes, Change]] | KeyBatch
 """Keys that one message tells of."""
 
 _BACKOFF_MS: Final = Backoff(REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS)
@@ -78,7 +78,7 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
     size: int
     stamp: int
     change: Change
-    owed: Owed | None
+    owed: Backfill | None
     run: Run = ()
 
 
@@ -100,7 +100,7 @@ class Feed:
         overflowed: more changed than the outbox holds: an extended peer must be synced; whoever sees to that sets it back.
         refused: messages that the peer answered with an error.
         setbacks: messages after which the peer may not have what they told.
-        left_behind: flushes of which a base peer, which gets a deletion a key, could not be told every key.
+        incomplete_flushes: flushes of which a base peer, which gets a deletion a key, could not be told every key.
         holds: says whether the peer is still to hear of a key, ``holds(store, key)``; None while that needs no asking.
         full: told how many records of a store the peer had no room for, ``full(store, count)``; they are put off.
     """
@@ -116,10 +116,10 @@ class Feed:
     ) -> None:
         self.extended = extended
         self.outbox: Outbox[str] = Outbox(outbox_max)
-        self.framer = Framer(extended=extended, max_frame=max_frame)
+        self.framer = RequestBuilder(extended=extended, max_frame=max_frame)
         self.overflowed = False
         self.refused = self.setbacks = 0
-        self.left_behind = 0
+        self.incomplete_flushes = 0
         self.holds: Callable[[str, bytes], bool] | None = None
         self.full: Callable[[str, int], None] = _nobody
         self.window_count = window_count
@@ -132,8 +132,8 @@ class Feed:
         self._prompts = False
         # The stream that it travels on; 0 for the link's own.
         self._stream = 0
-        self._owed: deque[Owed] = deque()
-        self._copy = BaseCopy()
+        self._owed: deque[Backfill] = deque()
+        self._copy = FullCopy()
         self._floors: dict[str, None] = {}
         self._floors_told: dict[str, int] = {}
         self._traced = TracedKeys()
@@ -148,17 +148,17 @@ class Feed:
     @property
     def is_in_sync(self) -> bool:
         """Whether everything was sent and answered."""
-        return not (self.window or self._has_changes or self.has_beside or self.retry_at_ms or self.overflowed)
+        return not (self.window or self._has_changes or self.has_background or self.retry_at_ms or self.overflowed)
 
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to send, now or later, but what is sent already."""
-        return not (self._has_changes or self._put_off or self._floors_put_off or self.has_beside)
+        return not (self._has_changes or self._put_off or self._floors_put_off or self.has_background)
 
     @property
     def is_steady(self) -> bool:
         """Whether nothing is to be sent but what changes from now on, and nothing is to be known of that."""
-        return self.takes_runs and self.is_idle and not (self.overflowed or self._acknowledged.held)
+        return self.accepts_batches and self.is_idle and not (self.overflowed or self._acknowledged.held)
 
     @property
     def backs_off(self) -> bool:
@@ -166,28 +166,28 @@ class Feed:
         return self._retries > 0
 
     @property
-    def has_untold(self) -> bool:
+    def has_unsent(self) -> bool:
         """Whether there are changes that the peer was not sent yet, or has put off."""
         return self._has_changes or bool(self._put_off or self._floors_put_off)
 
     @property
     def can_produce(self) -> bool:
         """Whether `produce` would get on now: something waits, and the window is open."""
-        return self.can_tell_changes or self.can_tell_beside
+        return self.can_send_changes or self.can_send_background
 
     @property
-    def can_tell_changes(self) -> bool:
+    def can_send_changes(self) -> bool:
         """Whether changes wait, and the window is open."""
         return self._is_open and self._has_changes
 
     @property
-    def can_tell_beside(self) -> bool:
+    def can_send_background(self) -> bool:
         """Whether what goes beside the changes would get on now."""
         # While many records are put off (the peer is full, say), it waits: it would only be refused too.
-        return self._is_open and self.has_beside and len(self._put_off) < REPLICATION_PUT_OFF_MAX_COUNT
+        return self._is_open and self.has_background and len(self._put_off) < REPLICATION_PUT_OFF_MAX_COUNT
 
     @property
-    def has_beside(self) -> bool:
+    def has_background(self) -> bool:
         """Whether something goes beside the changes: records that were promised, a base peer's full copy."""
         return bool(self._owed or self._copy)
 
@@ -230,7 +230,7 @@ class Feed:
         """Have a base peer sent everything there is, of the slots whose place in ``owned`` is not 0; None for all."""
         self._copy.want(owned)
 
-    def owe(self, owed: Owed) -> None:
+    def add_backfill(self, owed: Backfill) -> None:
         """Have the peer sent records, beside what changes."""
         if owed.keys:
             self._owed.append(owed)
@@ -260,7 +260,7 @@ class Feed:
         room = self._emptied.limit - len(self._emptied)
         self._emptied.add(store, dict.fromkeys(islice(keys, room), change))
         if next(keys, None) is not None:
-            self.left_behind += 1
+            self.incomplete_flushes += 1
 
     def flushed(self, store: str) -> None:
         """Have an extended peer hear of a store's floor; what waits of the store is under it."""
@@ -268,7 +268,7 @@ class Feed:
         self._traced.forget_store(store)
         self._floors[store] = None
 
-    def tell_floors(self, stores: Mapping[str, SourceStore]) -> None:
+    def send_floors(self, stores: Mapping[str, SourceStore]) -> None:
         """Have an extended peer hear of every floor that it has not taken yet."""
         for name, store in stores.items():
             if store.floor and self._floors_told.get(name) != store.floor:
@@ -295,7 +295,7 @@ class Feed:
     # Sending
 
     @property
-    def takes_runs(self) -> bool:
+    def accepts_batches(self) -> bool:
         """Whether records can be told past the outbox: nothing waits, and nothing more is to be known of them."""
         return (
             self.extended
@@ -305,7 +305,7 @@ class Feed:
             and not (self.outbox.count or self._floors or self._traced.held)
         )
 
-    def tell(self, store: SourceStore, told: Framed, run: Alike, number: int) -> list[Payload]:
+    def tell(self, store: SourceStore, told: EncodedRequest, run: KeyBatch, number: int) -> list[Payload]:
         """Return the request that tells of some records, as several peers are told, and what follows it.
 
         Args:
@@ -332,7 +332,7 @@ class Feed:
             stores: what is sent.
             now_ms: Unix milliseconds.
             first: the number of the first request; `REPLICATION_SLICE_COUNT` numbers from there are free.
-            beside: whether what goes beside the changes is among them; else it goes by `next_beside`.
+            beside: whether what goes beside the changes is among them; else it goes by `next_background`.
 
         Returns:
             Payloads with their extensions; for a base peer, whole frames.
@@ -345,7 +345,7 @@ class Feed:
             self._copy.begin(stores)
         frames: list[Payload] = []
         # What goes beside gets its turn between single keys.
-        gathers = self.extended and self.holds is None and not self._traced.held and not (beside and self.has_beside)
+        gathers = self.extended and self.holds is None and not self._traced.held and not (beside and self.has_background)
         gathers = gathers and self._gathers
         # Of no more keys than one call tells by itself, and in no more requests than there are numbers.
         left = REPLICATION_SLICE_COUNT
@@ -388,7 +388,7 @@ class Feed:
         self._prompts = False
         return frames
 
-    def next_beside(self, stores: Mapping[str, SourceStore], now_ms: int, number: int, stream: int) -> Payload | None:
+    def next_background(self, stores: Mapping[str, SourceStore], now_ms: int, number: int, stream: int) -> Payload | None:
         """Return the next request that goes beside the changes, where that is on a stream of its own.
 
         Returns:
@@ -428,7 +428,7 @@ class Feed:
         self.setbacks += 1
         if is_full(answer):
             self.full(sent.store, len(sent.run) or 1)
-        if sent.operation == AMEND and self._acknowledged.is_mended(sent.store, sent.key, sent.stamp):
+        if sent.operation == DELTA_APPLY and self._acknowledged.was_resent(sent.store, sent.key, sent.stamp):
             return
         self._acknowledged.forget(sent.store, sent.key)
         if sent.run and (answer is None or _is_retryable(answer)):
@@ -438,7 +438,7 @@ class Feed:
             sent.owed.answered(taken=False)
             if sent.owed in self._owed:
                 self._owed.remove(sent.owed)
-        elif sent.operation in (_EXPIRE, AMEND) or (sent.operation == SET_KEPT and not is_full(answer)):
+        elif sent.operation in (_EXPIRE, DELTA_APPLY) or (sent.operation == SET_KEPT and not is_full(answer)):
             # Most likely the peer does not hold what the message refers to: it gets the whole.
             self.changed(sent.store, {sent.key: Change(0, sent.change.stamp, sent.change.floor)})
         elif answer is None or _is_retryable(answer):
@@ -514,7 +514,7 @@ class Feed:
         return True
 
     def _add(
-        self, store: SourceStore, key: bytes, change: Change, now_ms: int, frames: list[Payload], owed: Owed | None = None
+        self, store: SourceStore, key: bytes, change: Change, now_ms: int, frames: list[Payload], owed: Backfill | None = None
     ) -> None:
         trace = self._traced.held.pop((store.name, key), None) if self._traced.held else None
         acknowledged = self._acknowledged
@@ -532,13 +532,13 @@ class Feed:
 
     def _add_run(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload], most: int) -> int:
         """Tell of the next keys of one store, together where they were set and are short; return how many they are."""
-        taken = self.outbox.pop_run(most)
+        taken = self.outbox.pop_batch(most)
         assert taken is not None
         name, keys = taken
         store = stores[name]
         at = 0
         while at < len(keys):
-            if store.arbiter is None:
+            if store.conflict_resolver is None:
                 told, run, alone, at = tell_records(store, keys, at, self._acknowledged.held)
             else:
                 # What a record has seen goes with it alone.
@@ -553,9 +553,9 @@ class Feed:
         self,
         store: str,
         key: bytes,
-        framed: Framed,
+        framed: EncodedRequest,
         change: Change,
-        owed: Owed | None,
+        owed: Backfill | None,
         frames: list[Payload],
         run: Run = (),
     ) -> None:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from hypercache.changes.message_builder import SourceStore
 
 
-class BaseCopy:
+class FullCopy:
     """Goes through the keys of all stores, slot by slot.
 
     Attributes:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication.stream.batched_acks import JointAnswers
+    from hypercache.replication.stream.batched_acks import BatchedAcks
 
 # Plain ints: an enum takes several calls to compare, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
@@ -39,7 +39,7 @@ class ReplicateHandler(ReplicationFastPath):
     message_type = ReplicateData.TYPE
     requires_auth = True
 
-    def __init__(self, applier: Applier, synced: Callable[[int], None] | None = None, joint: JointAnswers | None = None) -> None:
+    def __init__(self, applier: Applier, synced: Callable[[int], None] | None = None, joint: BatchedAcks | None = None) -> None:
         # A storage node has something else in its place, and no stores for compiled code to put records into.
         self._applier = applier if isinstance(applier, Applier) else None
         self.keyspace = None if self._applier is None else self._applier.keyspace
@@ -50,11 +50,11 @@ class ReplicateHandler(ReplicationFastPath):
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
-        """Return where compiled code puts records, as `Applier.open_run`; None where the message is for `handle`."""
+        """Return where compiled code puts records, as `Applier.open_batch`; None where the message is for `handle`."""
         if self._applier is None or self._joint is None or not int(link.capabilities) & _JOINT_ANSWERS:
             return None
         try:
-            found = self._applier.open_run(str(name, "utf-8"), size, now_ms)
+            found = self._applier.open_batch(str(name, "utf-8"), size, now_ms)
         except UnicodeDecodeError:
             return None
         return None if isinstance(found, ReplicateResponse) else found

@@ -15,8 +15,8 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from hypercache.changes.message_builder import Framed
-    from hypercache.changes.outbox import Alike
+    from hypercache.changes.message_builder import EncodedRequest
+    from hypercache.changes.outbox import KeyBatch
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.streams.stream import Stream
     from hypercache.replication.stream.feed import Feed
@@ -89,16 +89,16 @@ class PeerFeed:
         link, feed = self.link, self.feed
         assert link is not None
         knew_oversized = feed.oversized
-        stream = self._stream_for(link) if feed.has_beside else None
+        stream = self._stream_for(link) if feed.has_background else None
         more = False
-        if feed.can_tell_changes or feed.retry_at_ms or (feed.can_tell_beside and stream is None):
+        if feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
             first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
             payloads = feed.produce(stores, now_ms, first, beside=stream is None)
             payloads += feed.next_prompt(stores, first + len(payloads))
             if payloads:
                 self._ask(link, first, payloads)
             # A slice at a time, so that clients get their turn in between.
-            more = link.writable and (feed.can_tell_changes or (feed.can_tell_beside and stream is None))
+            more = link.writable and (feed.can_send_changes or (feed.can_send_background and stream is None))
         if stream is not None:
             self._send_beside(stream, link, stores, now_ms)
         if feed.oversized and not knew_oversized:
@@ -112,11 +112,11 @@ class PeerFeed:
         return link is not None and link.line is not None and not link.factory.settings.batch.delay and self.feed.is_steady
 
     @property
-    def takes_runs(self) -> bool:
+    def accepts_batches(self) -> bool:
         """Whether the member can be told of records at once (`tell`)."""
-        return self.feed.takes_runs and self.usable
+        return self.feed.accepts_batches and self.usable
 
-    def tell(self, store: Store, told: Framed, run: Alike, number: int, frame: bytes) -> None:
+    def tell(self, store: Store, told: EncodedRequest, run: KeyBatch, number: int, frame: bytes) -> None:
         """Tell of some records, as other members are told by that frame; else as `hypercache.replication.stream.feed.Feed.tell`."""
         link = self.link
         assert link is not None
@@ -158,13 +158,13 @@ class PeerFeed:
     def _send_beside(self, stream: Stream, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> None:
         """Send as much as the stream has room for; when there is more, the stream says so."""
         feed = self.feed
-        while feed.can_tell_beside and not stream.full:
+        while feed.can_send_background and not stream.full:
             number = link.factory.numbers.take(1)
-            payload = feed.next_beside(stores, now_ms, number, stream.stream_id)
+            payload = feed.next_background(stores, now_ms, number, stream.stream_id)
             if payload is None:
                 break
             self._ask(link, number, [payload], stream)
-        if not feed.has_beside:
+        if not feed.has_background:
             self._end_stream()
 
     def _stream_for(self, link: PeerLink) -> Stream | None:

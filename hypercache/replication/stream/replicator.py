@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of, records_request
-from hypercache.changes.outbox import Alike, Change
+from hypercache.changes.outbox import Change, KeyBatch
 from hypercache.changes.record_batches import tell_keys
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.replication.stream.backfill import Owed
+    from hypercache.replication.stream.backfill import Backfill
     from hypercache.replication.stream.feed import Feed
     from hypercache.ring import Replicas, View
     from hypercache.store import Keyspace, Store
@@ -126,7 +126,9 @@ class RingReplicator(Sink):
         self.traced = TracedKeys() if tracer is None else tracer.changed
         self._teller: Any = None
         if COMPILED:
-            self._teller = _compiled.Teller(keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, Alike, Sent)
+            self._teller = _compiled.Teller(
+                keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, KeyBatch, Sent
+            )
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
@@ -194,7 +196,7 @@ class RingReplicator(Sink):
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
-        peer.feed.tell_floors(self._stores_told())
+        peer.feed.send_floors(self._stores_told())
         self.poke()
         if not same or peer.feed.overflowed:
             self.meeting(peer.node_id, same)
@@ -237,13 +239,13 @@ class RingReplicator(Sink):
         if self._active:
             self._changes.poke()
 
-    def is_crowded(self) -> bool:
+    def is_backlogged(self) -> bool:
         """Say whether a member that is there has much to hear yet."""
-        return any(peer.link is not None and peer.feed.outbox.is_crowded for peer in self._peers.values())
+        return any(peer.link is not None and peer.feed.outbox.is_backlogged for peer in self._peers.values())
 
     def is_half_written(self, store: Store, keys: Iterable[bytes]) -> bool:
         """Return whether a script that has not ended may have written one of these keys: no member may get such a record yet."""
-        return self._changes.halfway() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
+        return self._changes.script_suspended() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
 
     def flush(self) -> Deferred[None]:
         """Return a Deferred that fires when every linked member has everything."""
@@ -258,12 +260,12 @@ class RingReplicator(Sink):
 
     # Anti-entropy
 
-    def owe(self, node_id: int, owed: Owed) -> bool:
+    def add_backfill(self, node_id: int, owed: Backfill) -> bool:
         """Have a member sent records beside what changes; False where it is away."""
         peer = self._peers.get(node_id)
         if peer is None or peer.link is None:
             return False
-        peer.feed.owe(owed)
+        peer.feed.add_backfill(owed)
         self.poke()
         return True
 
@@ -282,11 +284,11 @@ class RingReplicator(Sink):
         if own:
             self.evict_for(node_id, name, (own + 1) // 2)
 
-    def tell_floors(self, node_id: int) -> None:
+    def send_floors(self, node_id: int) -> None:
         """Have a member hear of the floors that it has not taken yet."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.feed.extended:
-            peer.feed.tell_floors(self._stores_told())
+            peer.feed.send_floors(self._stores_told())
             self.poke()
 
     def _stores_told(self) -> dict[str, Store]:
@@ -326,7 +328,11 @@ class RingReplicator(Sink):
     ) -> None:
         """Tell some members of changed keys: at once and all alike where that can be, else by their outboxes."""
         peers = [self._peer_of(node_id) for node_id in targets]
-        alike = [peer for peer in peers if peer.takes_runs] if whole and store.arbiter is None and not self.traced.held else []
+        alike = (
+            [peer for peer in peers if peer.accepts_batches]
+            if whole and store.conflict_resolver is None and not self.traced.held
+            else []
+        )
         left = _tell_alike(alike, store, whole) if alike else whole
         for peer in peers:
             rest = left if peer in alike else whole
@@ -339,7 +345,7 @@ class RingReplicator(Sink):
         It holds until `Changes` is poked or drained, as it is for all that ends a member's steady state.
         """
         store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
-        if store is None or store.level == QUORUM or self._waiting or not self._changes.is_left_to(self, store):
+        if store is None or store.level == QUORUM or self._waiting or not self._changes.is_sole_reader(self, store):
             return None
         return self._plan_of(store)
 
@@ -359,7 +365,7 @@ class RingReplicator(Sink):
         if self._teller is None or type(table) is not _compiled.Table:
             return whole
         table.teller = self._teller
-        plan = self._plan_of(store) if whole and store.arbiter is None and not self.traced.held else None
+        plan = self._plan_of(store) if whole and store.conflict_resolver is None and not self.traced.held else None
         if plan is None:
             return whole
         change = next(iter(whole.values()))
@@ -372,9 +378,9 @@ class RingReplicator(Sink):
             feed = peer.feed
             if feed.extended:
                 continue
-            before = feed.left_behind
+            before = feed.incomplete_flushes
             feed.emptied(store.name, store.keys(), change)
-            if feed.left_behind > before:
+            if feed.incomplete_flushes > before:
                 _log.warn(
                     "node {id} knows no flush, and {store} has too many keys to delete them all there",
                     id=peer.node_id,
@@ -392,7 +398,7 @@ class RingReplicator(Sink):
             if peer.feed.extended:
                 peer.feed.flushed(store.name)
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Send to whoever takes it (`Sink`)."""
         if self.traced.held:
             self.traced.take()
@@ -518,10 +524,10 @@ def _tell_alike(peers: Sequence[PeerFeed], store: Store, whole: Mapping[bytes, C
             # All links draw from the same numbers.
             number = link.factory.numbers.take(2)
             request = records_request(store.name, told, number)
-            frame, keys_told = encode_frames([(ReplicateData.TYPE, request.payload)]), Alike(run, change)
+            frame, keys_told = encode_frames([(ReplicateData.TYPE, request.payload)]), KeyBatch(run, change)
             for peer in peers:
                 peer.tell(store, request, keys_told, number, frame)
-        if at == len(keys) or not all(peer.takes_runs for peer in peers):
+        if at == len(keys) or not all(peer.accepts_batches for peer in peers):
             break
     return dict.fromkeys(left + keys[at:], change) if left or at < len(keys) else _NOTHING
 

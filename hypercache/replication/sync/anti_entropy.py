@@ -14,10 +14,10 @@ from twisted.internet.defer import Deferred
 from hypercache.levels import QUORUM
 from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
-from hypercache.replication.sync.job import LOOKED_AT, SyncJob
-from hypercache.replication.sync.rate_limit import Pace
-from hypercache.replication.sync.scheduler import Slices
-from hypercache.replication.sync.transfer import Shipment
+from hypercache.replication.sync.job import READS_PER_WRITE, SyncJob
+from hypercache.replication.sync.rate_limit import RateLimit
+from hypercache.replication.sync.scheduler import SliceScheduler
+from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import SLOTS, flags_of, numbers_in, slots_in
 from hypercache.store.keyspace import store_name
 from hypercache.wire import ErrorCode, Status
@@ -62,8 +62,8 @@ class AntiEntropy:
         self.replicator = replicator
         self.clock = clock
         self._wall = wall
-        self.pace = Pace(rate, clock.seconds())
-        self.slices = Slices(clock, self.pace)
+        self.pace = RateLimit(rate, clock.seconds())
+        self.slices = SliceScheduler(clock, self.pace)
         self.awaited: Callable[[], int] = _none
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
@@ -182,7 +182,7 @@ class AntiEntropy:
     def slots_of(self, name: str) -> int:
         """Return the slots of which something of a store is held (`hypercache.slots.slots_in`)."""
         store = self._store(name)
-        return store.slots_shown() if store is not None else 0
+        return store.nonempty_slots() if store is not None else 0
 
     def digest_of(self, name: str, slot: int) -> int:
         """Return the digest of a slot; of a store that is not there, that of nothing."""
@@ -271,13 +271,13 @@ class AntiEntropy:
             if same and settled:
                 settle(store, slot, settled)
             differing.append(not same or slot in buried)
-            if looked >= LOOKED_AT * ANTI_ENTROPY_SLICE_COUNT:
+            if looked >= READS_PER_WRITE * ANTI_ENTROPY_SLICE_COUNT:
                 break
         if len(differing) < len(slots):
             self.slices.add(partial(self._compare_some, store, slots, settled, buried, differing, answer))
         else:
             answer.callback(DigestResponse(bytes(differing)))
-        return looked // LOOKED_AT
+        return looked // READS_PER_WRITE
 
     def answer_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
         """Send a member what it lacks of some slots; the answer says what this node lacks.
@@ -293,7 +293,7 @@ class AntiEntropy:
         served = self._served.get(node_id, 0)
         if served >= ANTI_ENTROPY_SERVED_MAX_COUNT:
             return SlotPullResponse(Status.RETRY_LATER, 0, 0, False, ())
-        self.replicator.tell_floors(node_id)
+        self.replicator.send_floors(node_id)
         store = self._store(request.store)
         if store is None:
             return SlotPullResponse(Status.SUCCESS, 0, 0, bool(request.records), ())
@@ -325,10 +325,10 @@ class AntiEntropy:
             told(SlotPullResponse(status, 0, count, everything, wanted))
 
         if owed:
-            Shipment(self, node_id, store.name, owed, sent)
+            RecordTransfer(self, node_id, store.name, owed, sent)
         else:
             sent(0, True)
-        return (len(held) + len(request.records)) // LOOKED_AT
+        return (len(held) + len(request.records)) // READS_PER_WRITE
 
     def _is_behind(self, view: int | None) -> bool:
         """Say whether a member goes by a ring that this node has not heard of: it might not tell the member of changes yet."""

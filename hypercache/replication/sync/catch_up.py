@@ -54,7 +54,7 @@ class _Seen(NamedTuple):
         )
 
 
-class CatchingUp:
+class CatchUp:
     """The slots of this node that are not in sync yet, and what is done about them.
 
     Attributes:
@@ -109,7 +109,7 @@ class CatchingUp:
         """How many slots are not in sync yet."""
         return self._all_missing().bit_count()
 
-    def level_with(self, node_id: int) -> int:
+    def slots_synced_with(self, node_id: int) -> int:
         """Return the slots of which this node got all that a member, their primary then, held; it is told every change since."""
         return self._in_sync.get(node_id, 0)
 

@@ -4,7 +4,7 @@ What members agree on reaches each at another moment. Until the old primary hear
 last ones are on their way for a while after that. So the new one asks it whether all is told. The old one answers when it has heard
 of the same ring, and has sent every change (`hypercache.replication.sync.handover_source`); answers and changes travel in one
 order. That
-is enough for a slot that was compared with the old primary before (`CatchingUp`), and so for all that a plan moves: commands on
+is enough for a slot that was compared with the old primary before (`CatchUp`), and so for all that a plan moves: commands on
 these slots wait for a round trip. Others are compared, and served a part after another.
 
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from hypercache.errors import RequestError
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.replication.sync.catch_up import CatchingUp
+    from hypercache.replication.sync.catch_up import CatchUp
     from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import View
     from hypercache.wire import Message
@@ -59,7 +59,7 @@ class Handover:
         holding: whether all slots are waiting, between `hold` and `release`.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchingUp, *, clock: Any) -> None:
+    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchUp, *, clock: Any) -> None:
         self.waiting: bytearray | None = None
         self.changed: list[Callable[[], None]] = []
         self.taken = 0
@@ -166,7 +166,7 @@ class Handover:
             return
         if answer.told:
             self._settle(source, slots & self._reclaimed)
-            self.taken += self._settle(source, slots & self._catching_up.level_with(source))
+            self.taken += self._settle(source, slots & self._catching_up.slots_synced_with(source))
         self._compare(source)
 
     def _compare(self, source: int) -> None:

@@ -66,7 +66,7 @@ class HandoverSource:
                 self._clock.callLater(0, self._begin, node_id, answer)
 
     def _begin(self, node_id: int, answer: Deferred[Message]) -> None:
-        if self._changes.halfway():
+        if self._changes.script_suspended():
             self._clock.callLater(_LOOK_SECONDS, self._begin, node_id, answer)
             return
         # What was taken until now is put into the feed.
@@ -79,7 +79,7 @@ class HandoverSource:
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
             answer.callback(HandoverResponse(False))
-        elif not peer.feed.has_untold:
+        elif not peer.feed.has_unsent:
             answer.callback(HandoverResponse(True))
         elif self._clock.seconds() >= until:
             answer.callback(HandoverResponse(False))

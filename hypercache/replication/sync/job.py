@@ -23,7 +23,7 @@ from hypercache.limits import (
 )
 from hypercache.replication.sync.diff import KNOWN_RECORD_BYTES, known_records
 from hypercache.replication.sync.pulls import Pulls, batch
-from hypercache.replication.sync.transfer import Shipment
+from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import flags_of, slots_in
 from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 _ASKING_MAX: Final = 4
 _FIXED_BYTES: Final = 512
-LOOKED_AT: Final = 4
+READS_PER_WRITE: Final = 4
 """So many records that are only looked at cost about as much as one that is written."""
 
 
@@ -107,7 +107,7 @@ class SyncJob:
     # Inside
 
     def _begin(self) -> None:
-        self._anti_entropy.replicator.tell_floors(self.node_id)
+        self._anti_entropy.replicator.send_floors(self.node_id)
         # Not at once, so that who began it has it in hand before it ends.
         self._timer = self._anti_entropy.clock.callLater(0, self._go_on)
 
@@ -143,7 +143,7 @@ class SyncJob:
             self._finish(in_sync=False)
             return 0
         self._go_on()
-        return looked // LOOKED_AT
+        return looked // READS_PER_WRITE
 
     def _retry(self) -> None:
         again, self._again = self._again, []
@@ -268,10 +268,10 @@ class SyncJob:
             self._slots_done(name, slots, in_sync=complete)
 
         if keys:
-            Shipment(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
+            RecordTransfer(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
         else:
             self._slots_done(name, slots, in_sync=True)
-        return len(keys) // LOOKED_AT
+        return len(keys) // READS_PER_WRITE
 
     def _slots_done(self, name: str, slots: tuple[int, ...], *, in_sync: bool) -> None:
         if self.over:

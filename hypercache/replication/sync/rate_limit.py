@@ -10,7 +10,7 @@ _BURST_SECONDS: Final = 0.25
 _TIMER_MARGIN_SECONDS: Final = 0.001
 
 
-class Pace:
+class RateLimit:
     """Limits a transfer to ``rate`` bytes per second; 0 means no limit.
 
     The size of a step is known only afterwards, so the budget may go into debt. No new step starts until the debt is paid.

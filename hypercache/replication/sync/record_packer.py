@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class PackedStore(Protocol):
     """What packing needs of a store; `hypercache.store.Store` is the one."""
 
-    arbiter: Any
+    conflict_resolver: Any
 
     def record(self, key: bytes) -> RecordLike | None:
         """Return the live record of a key."""
@@ -43,7 +43,7 @@ def pack(store: PackedStore, keys: deque[bytes], most: int, longest: int) -> tup
     Returns:
         The records; the keys of those that no such message could hold; how many bytes the records take.
     """
-    if store.arbiter is not None:
+    if store.conflict_resolver is not None:
         # What a record has seen goes with it alone.
         return [], [keys.popleft() for _ in range(min(most, len(keys)))], 0
     records: list[QuorumRecord] = []

@@ -67,7 +67,7 @@ class Repair:
         rounds: how many were begun.
         mended: how many slots were found to differ, and mended.
         dropped: how many slots were given up that this node no longer holds.
-        heard_until: returns the time up to which every member that may have a copy has heard of all deletions, Unix
+        deletions_seen_until: returns the time up to which every member that may have a copy has heard of all deletions, Unix
             milliseconds: no later one is forgotten; None where nobody is away.
         stored_until: returns the stamp up to which the storage tier has all of a store: no later deletion is forgotten
             (consistency.md, rule 11); None where it is not to have it.
@@ -77,7 +77,7 @@ class Repair:
         self.rounds = 0
         self.mended = 0
         self.dropped = 0
-        self.heard_until: Callable[[], int | None] = _nobody_away
+        self.deletions_seen_until: Callable[[], int | None] = _nobody_away
         self.stored_until: Callable[[Store], int | None] = _not_stored
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
@@ -182,7 +182,7 @@ class Repair:
 
     def _mind_deletions(self) -> None:
         """Let deletions be forgotten for their age only while nobody is away who would bring the records back."""
-        forgets = self.heard_until() is None
+        forgets = self.deletions_seen_until() is None
         for store in self._keyspace.stores.values():
             if is_synced(store):
                 store.forgets = forgets
@@ -191,7 +191,7 @@ class Repair:
         """Begin a round: what is to be compared with whom. It is found a few slots at a time."""
         self.rounds += 1
         view = self._planned_by = self._replicator.ring.view
-        heard = self.heard_until()
+        heard = self.deletions_seen_until()
         settled_ms = int(self._wall() * 1000) - _SETTLE_MS
         stamp = make_stamp(max(0, settled_ms if heard is None else min(settled_ms, heard)), 0)
         for name, store in list(self._keyspace.stores.items()):
@@ -215,7 +215,7 @@ class Repair:
             for members, slots in planned.items():
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[at : at + REPAIR_JOINT_SLOTS_COUNT], members, True) for at in parts)
-            given = store.slots_shown() & ~view.held_by(count)
+            given = store.nonempty_slots() & ~view.held_by(count)
             if given:
                 self._give_up(store, list(slots_in(given)), view.primaries_by(count))
         self._total = len(self._chunks)

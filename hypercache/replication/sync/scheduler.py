@@ -14,20 +14,20 @@ from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_M
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.replication.sync.rate_limit import Pace
+    from hypercache.replication.sync.rate_limit import RateLimit
 
     Work = Callable[[], int]
     """Does one bounded thing; returns about how many records it looked at."""
 
 
-class Slices:
+class SliceScheduler:
     """Runs pieces of work in their order, a bounded number of records at a time.
 
     Args:
         pace: how many bytes may go; what is urgent takes no heed of it.
     """
 
-    def __init__(self, clock: Any, pace: Pace) -> None:
+    def __init__(self, clock: Any, pace: RateLimit) -> None:
         self._clock = clock
         self._pace = pace
         self._urgent: deque[Work] = deque()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
-from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync.record_packer import pack
 from hypercache.wire import Status
@@ -26,7 +26,7 @@ _FIXED_BYTES: Final = 512
 """What a message takes beside its records, at most."""
 
 
-class Shipment:
+class RecordTransfer:
     """Sends a member what is held here of some keys.
 
     Records that are too large for such a message go by its feed, one by one, and so do all of a store that keeps version vectors.
@@ -124,8 +124,8 @@ class Shipment:
                 self._finish(complete=False)
 
         self._owed += len(keys)
-        owed = Owed(self._store, keys, sent)
-        if not self._anti_entropy.replicator.owe(self._node_id, owed):
+        owed = Backfill(self._store, keys, sent)
+        if not self._anti_entropy.replicator.add_backfill(self._node_id, owed):
             self._finish(complete=False)
 
     def _finish(self, *, complete: bool) -> None:

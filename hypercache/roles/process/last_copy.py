@@ -116,7 +116,7 @@ class LastCopy:
             quorum = store.level == QUORUM
             short = [own in each and len(in_sync.intersection(each)) <= (len(each) // 2 if quorum else 0) for each in lists]
             # An empty slot of level quorum counts too: it is not served after a majority of its replicas has restarted.
-            found = int.from_bytes(table.paint(bytes(short))) & (-1 if quorum else store.slots_shown())
+            found = int.from_bytes(table.paint(bytes(short))) & (-1 if quorum else store.nonempty_slots())
             if found:
                 slots |= found
                 nodes.update(*(each for each, is_short in zip(lists, short, strict=True) if is_short))

@@ -23,7 +23,7 @@ from hypercache.raft_stores.maintenance import RaftUpkeep
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
-from hypercache.replication.resolvers import Arbiters
+from hypercache.replication.resolvers import ConflictResolvers
 
 if TYPE_CHECKING:
     import random
@@ -81,8 +81,8 @@ class Agreement:
             journals=(make_journal(reactor), JournalThread(reactor, "snapshots")),
             failed=failed,
         )
-        arbiters = Arbiters(resolvers, reactor, tiered=settings.persistence.mode == "storage")
-        self.stores = ClusterStores(self.control, machine, keyspace, policies, reactor, arbiters)
+        resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
+        self.stores = ClusterStores(self.control, machine, keyspace, policies, reactor, resolver_registry)
         self.stores.starts_known = self.control.starts.known
         self.members = NamedMembers(self.control, reactor)
         self.libraries = ClusterLibraries(self.control, machine, reactor)

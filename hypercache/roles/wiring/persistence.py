@@ -118,7 +118,7 @@ class LocalPersistence:
             return maybeDeferred(_as_storage_error, self._set_files_aside)
         loaded: Deferred[None] = Deferred()
         self._load_began = self._load_told = self._timer()
-        self._keyspace.begin_filling(RefusingLog(LOADING))
+        self._keyspace.begin_loading(RefusingLog(LOADING))
 
         def begin() -> None:
             disk = self._make_disk(self._directory)
@@ -232,7 +232,7 @@ class LocalPersistence:
             manifest=self._manifest,
         )
         self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
-        keyspace.end_filling()
+        keyspace.end_loading()
         # Not before: what was read is no change.
         if self._log is not None:
             self._changes.add(self._log)
@@ -277,7 +277,7 @@ class LocalPersistence:
         self._changes.drain()
         if wanted is None:
             wanted = self.mode == "snapshot" and bool(self._points) and saver.changes > 0
-        if wanted and not self._changes.halfway():
+        if wanted and not self._changes.script_suspended():
             saver.hurry()
             saver.save(lambda _: self._end(stopped), hurried=True)
         else:
@@ -396,7 +396,7 @@ class LocalPersistence:
     def _save_if_due(self) -> None:
         saver, settings = self._saver, self._settings
         assert saver is not None, "it is checked only then"
-        if self._changes.halfway():
+        if self._changes.script_suspended():
             return
         self._changes.drain()
         if self.mode == "snapshot":

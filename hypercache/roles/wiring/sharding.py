@@ -13,14 +13,14 @@ from hypercache.net.peers.handlers import ToldHandler
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import NearPusher
-from hypercache.replication.clock_skew import Clocks
+from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum.handlers import quorum_handlers
-from hypercache.replication.quorum.lease_service import LeaseDesk, LeaseKeeper
+from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
-from hypercache.replication.tracking import Tracked
-from hypercache.replication.wait import Written
+from hypercache.replication.tracking import TrackingSink
+from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.ring import NOBODY, View
 from hypercache.roles.wiring.notifications import tell_clients
@@ -84,7 +84,7 @@ class Sharing:
         )
         self.handover = self.replication.handover  # the slots that it has yet to take over from who served them
         # How far its clock is from those of others.
-        self.clocks = Clocks(
+        self.clocks = ClockSkewMonitor(
             keyspace,
             self.replication.changes,
             wall=wall,
@@ -135,12 +135,14 @@ class Sharing:
             handover=self.handover,
             quorum=self.quorum,
         )
-        router.everywhere.is_crowded = self.replication.replicator.is_crowded
+        router.everywhere.is_backlogged = self.replication.replicator.is_backlogged
         router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
         server.router = router
         server.topology = topology
         replication = self.replication
-        written = Written(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
+        written = ReplicaAcks(
+            replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters
+        )
         server.copies = WaitService(server, written, self._reactor)
         server.sections["quorum"] = self.quorum.figures
         server.near = near = NearPusher(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
@@ -151,7 +153,7 @@ class Sharing:
         peering.handle_with(filtering.handler())
         publishing, elsewhere = tell_clients(server, peering, self._reactor)
         peering.handle_with(ToldHandler(Invalidate, elsewhere.take))
-        tracked = Tracked(server.trackers, self.replication.changes)
+        tracked = TrackingSink(server.trackers, self.replication.changes)
         peering.watch_links(tracked)
         publishing.interested = tracked.interested
         peering.handle_with(
@@ -168,7 +170,7 @@ class Sharing:
         self.ring.changed += (moved, near.ring_changed, elsewhere.ring_changed)
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
         self._lease(peering, control)
-        self.replication.repair.heard_until = self._heard_until
+        self.replication.repair.deletions_seen_until = self._heard_until
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
             self.handover.changed.append(server.waiting.moved)
@@ -209,8 +211,8 @@ class Sharing:
         """Have leases asked for, and granted where this node leads."""
         seconds = self._settings.replication.lease
         self._link_to = peering.link_to
-        desk = LeaseDesk(control, seconds=seconds, clock=self._reactor)
-        keeper = LeaseKeeper(self.quorum, self._identity.boot, control, desk, link_to=peering.link_to, seconds=seconds)
+        desk = LeaseService(control, seconds=seconds, clock=self._reactor)
+        keeper = LeaseRenewer(self.quorum, self._identity.boot, control, desk, link_to=peering.link_to, seconds=seconds)
         self.quorum.wants_lease = keeper.look
         control.hand_over = self.quorum.hand_over
         for handler in quorum_handlers(self.quorum, desk):

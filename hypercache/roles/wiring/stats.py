@@ -73,8 +73,8 @@ class NodeFigures:
                     "misses": store.misses,
                     "expired": store.expired,
                     "evicted": store.evicted,
-                    "conflicts": store.arbiter.conflicts if store.arbiter is not None else 0,
-                    "resolver_failures": store.arbiter.failures if store.arbiter is not None else 0,
+                    "conflicts": store.conflict_resolver.conflicts if store.conflict_resolver is not None else 0,
+                    "resolver_failures": store.conflict_resolver.failures if store.conflict_resolver is not None else 0,
                     "tombstones": store.tombstones,
                     "tombstones_lost": store.tombstones_lost,
                 }

@@ -31,7 +31,7 @@ from hypercache.limits import (
 )
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
-from hypercache.replication.sync.rate_limit import Pace
+from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import SLOTS, slots_in
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
@@ -90,7 +90,7 @@ class Filling:
         self._members = members
         self._link_to = link_to
         self._queue_max = queue_max
-        self._pace = Pace(rate, clock.seconds())
+        self._pace = RateLimit(rate, clock.seconds())
         self._clock = clock
         fails, works = "backfill of storage nodes is failing", "backfill of storage nodes has resumed"
         self._outage = Outage(_log, clock, fails, works)

@@ -35,6 +35,6 @@ class StoreBacking:
         Quorum stores keep all records: a new primary recovers a slot from a majority of replicas, which must be complete.
         """
         store = self._store
-        if store.level == QUORUM or store.arbiter is not None:
+        if store.level == QUORUM or store.conflict_resolver is not None:
             return True
         return not self.settled[slot] or self._queue.is_pending(store.name, key)

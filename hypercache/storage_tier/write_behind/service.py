@@ -276,7 +276,7 @@ class WriteBehind(Sink):
     def received(self, store: Store, keys: Collection[bytes]) -> None:
         """Ignore replicated changes: the originating node sends them to the tier."""
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Commit the buffered changes."""
         self._commit()
 

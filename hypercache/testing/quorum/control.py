@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from hypercache.cluster_state.state import ControlState, Level, Member, MemberState, StoreDefinition
 from hypercache.errors import NotLeaderError
 from hypercache.limits import LEASE_SECONDS
-from hypercache.replication.quorum.lease_service import LeaseDesk
+from hypercache.replication.quorum.lease_service import LeaseService
 from hypercache.replication.quorum.model.views import Acting
 from hypercache.ring import RingMember, SlotTable, View
 from hypercache.slots import SLOTS
@@ -131,7 +131,7 @@ class Leader:
         self._world = world
         self.upto: int | None = None  # the last entry that it has; None for all
         self.replaced: float | None = None  # when it was deposed, in seconds; None while it leads
-        self.desk = LeaseDesk(self, seconds=LEASE_SECONDS, clock=world.clock)
+        self.desk = LeaseService(self, seconds=LEASE_SECONDS, clock=world.clock)
 
     @property
     def state(self) -> ControlState:

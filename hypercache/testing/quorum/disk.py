@@ -41,7 +41,7 @@ _EMPTY: Final = Image({}, {}, 0)
 
 
 class DataDisk:
-    """A disk (`hypercache.replication.quorum.contracts.Keeping`). Each sync makes the state at its start durable.
+    """A disk (`hypercache.replication.quorum.contracts.QuorumPersistence`). Each sync makes the state at its start durable.
 
     `World.disk` is the maximum duration of a sync; 0 makes everything durable immediately.
     """
@@ -84,7 +84,7 @@ class DataDisk:
         self._syncing = False
         self._waiting.clear()
         if found.made:
-            keyspace.begin_filling(RefusingLog(""))
+            keyspace.begin_loading(RefusingLog(""))
             store = keyspace.fill(STORE)
             assert store is not None
             store.created = found.made
@@ -93,7 +93,7 @@ class DataDisk:
                     store.apply_delete(key, held)
                 else:
                     store.apply_put(key, held.value, held.deadline, held.stamp)
-            keyspace.end_filling()
+            keyspace.end_loading()
 
     def settle(self) -> None:
         """Make the current state durable immediately."""

@@ -17,7 +17,7 @@ from hypercache.cluster_state.state import ControlState
 from hypercache.errors import LinkLostError
 from hypercache.limits import LEASE_SECONDS
 from hypercache.raft_stores.named_stores import ClusterStores
-from hypercache.replication.quorum.lease_service import LeaseKeeper
+from hypercache.replication.quorum.lease_service import LeaseRenewer
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model.takeover import Epoch
 from hypercache.replication.quorum.records import LEVEL_PULL, digest_of
@@ -140,7 +140,7 @@ class DataNode(Sink):
         self.quorum.keeping = own.disk
         self.quorum.opened = lambda: self.keyspace.own_slots(self._owned)
         # No node is ever the leader, so the local lease service is never used.
-        self.quorum.wants_lease = LeaseKeeper(self.quorum, self.boot, own, own, link_to=self.links.get, seconds=LEASE_SECONDS).look
+        self.quorum.wants_lease = LeaseRenewer(self.quorum, self.boot, own, own, link_to=self.links.get, seconds=LEASE_SECONDS).look
         changes.add(self, received=False)
         self._state = ControlState()
         self._deleted: set[bytes] = set()
@@ -270,7 +270,7 @@ class DataNode(Sink):
         member = self._state.members[self.id]
         if member.boot != self.boot:
             control.send(Register(self.boot))
-        elif not quorum.reaches_enough():
+        elif not quorum.can_reach_majority():
             control.send(Synced(self.boot, level=False))
         elif not member.is_in_sync and quorum.is_in_sync():
             control.send(Synced(self.boot, level=True))

@@ -73,7 +73,7 @@ def test_a_restart_finds_values_deadlines_stamps_deletions_and_floors_as_they_we
 @pytest.mark.parametrize("saved", [False, True])
 def test_a_restart_finds_what_records_and_deletions_have_seen(saved: bool) -> None:
     def define(node: StoreNode) -> Store:
-        node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, arbiter=object())
+        node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, conflict_resolver=object())
         return node.keyspace.stores["shared"]
 
     node = written(turns=0)

@@ -13,7 +13,7 @@ from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.replication.quorum.handlers import quorum_handlers
-from hypercache.replication.quorum.lease_service import LeaseDesk, LeaseKeeper
+from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.ring_view import RingView
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
@@ -89,8 +89,8 @@ class QuorumNode(Node):
         if self._keeps:
             self.persistence = self._read_back(kept)
             self.quorum.keeping = self.persistence.levels
-        self.desk = LeaseDesk(control, seconds=LEASE_SECONDS, clock=self.clock)
-        keeper = LeaseKeeper(self.quorum, self.identity.boot, control, self.desk, link_to=self.link_to, seconds=LEASE_SECONDS)
+        self.desk = LeaseService(control, seconds=LEASE_SECONDS, clock=self.clock)
+        keeper = LeaseRenewer(self.quorum, self.identity.boot, control, self.desk, link_to=self.link_to, seconds=LEASE_SECONDS)
         self.quorum.wants_lease = keeper.look
         table = built_in_commands()
         self.server = ServerContext(
@@ -124,7 +124,7 @@ class QuorumNode(Node):
         ):
             self.peers.router.add(handler)
         self.machine.on_control = self._agreed
-        control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.reaches_enough
+        control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
         control.hand_over = self.quorum.hand_over
         control.plan_figures = lambda plan: (0, self.quorum.unready(plan), 0, 0)
         # As a node does: where nothing comes, too, time passes in its stores.

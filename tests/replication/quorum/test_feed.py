@@ -9,7 +9,7 @@ import pytest
 
 from hypercache.changes.outbox import COPIED
 from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT
-from hypercache.replication.quorum.feed import QuorumFeed, Told
+from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.quorum.model.views import Acting
 from hypercache.replication.quorum.records import told
@@ -31,7 +31,7 @@ def test_what_waits_from_a_former_epoch_is_not_told_before_the_slot_is_taken_ove
         return True
 
     primary: Any = SimpleNamespace(epochs={slot_of(b"key"): epoch}, store=store, view=6, ask=ask)
-    primary.told = lambda slot, key, epoch: (Told(slot, key, 1, epoch), told(store, key))
+    primary.told = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), told(store, key))
     feed = QuorumFeed(2, primary, limit=10)
     feed.add(slot_of(b"key"), {b"key": COPIED})
     feed.send(0.0)
@@ -50,7 +50,7 @@ def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
     sent: list[list[bytes]] = []
     primary: Any = SimpleNamespace(epochs=dict.fromkeys(map(slot_of, values), epoch), store=store, view=6)
     primary.ask = lambda node_id, message, sink: not sent.append([record.key for record in message.records])
-    primary.told = lambda slot, key, epoch: (Told(slot, key, 1, epoch), told(store, key))
+    primary.told = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), told(store, key))
     feed = QuorumFeed(2, primary, limit=10_000)
     for key, value in values.items():
         store.put(key, value)

@@ -12,7 +12,7 @@ from hypercache.cluster_state.entries import EntryKind, undecided
 from hypercache.cluster_state.state import ControlState, Member
 from hypercache.errors import NotLeaderError
 from hypercache.raft import EntryType, RaftLog, SnapshotMeta
-from hypercache.replication.quorum.lease_service import LeaseDesk, last_control_index
+from hypercache.replication.quorum.lease_service import LeaseService, last_control_index
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import LeaseResponse, LogEntry, Propose
 
@@ -39,7 +39,7 @@ class Desk:
     def __init__(self) -> None:
         self.clock = Clock()
         self.log = Log()
-        self.desk = LeaseDesk(self.log, seconds=SECONDS, clock=self.clock)
+        self.desk = LeaseService(self.log, seconds=SECONDS, clock=self.clock)
         self.answers: list[LeaseResponse] = []
 
     def ask(self, *, boot: int = 3, applied: int = 7) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.limits import QUORUM_COMPARE_COUNT, QUORUM_TICK_SECONDS
-from hypercache.replication.quorum.contracts import Forgetful
+from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.slot_columns import slots_as_bytes, slots_of_bytes
@@ -30,7 +30,7 @@ class SlowReplicas:
 
     own_id = 1
     version = VIEW
-    keeping = Forgetful()
+    keeping = NoPersistence()
 
     def __init__(self) -> None:
         self.time = 100.0
@@ -43,7 +43,7 @@ class SlowReplicas:
     def is_linked(self, node_id: int) -> bool:
         return True
 
-    def stir(self) -> None:
+    def schedule_send(self) -> None:
         """Send with the next tick alone."""
 
     def ask(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
@@ -116,7 +116,7 @@ def test_slots_that_hear_the_same_take_over_as_one() -> None:
     assert sum(asked.primary.owned) == len(SLOTS)
     assert not any(asked.primary.unserved)
     # One for each message in which they were asked about.
-    assert len(asked.primary.in_step.items()) <= 1 + len(SLOTS) // QUORUM_COMPARE_COUNT
+    assert len(asked.primary.epoch_groups.items()) <= 1 + len(SLOTS) // QUORUM_COMPARE_COUNT
 
 
 def test_a_slot_that_hears_something_else_goes_its_own_way() -> None:

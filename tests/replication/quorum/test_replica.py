@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
-from hypercache.replication.quorum.contracts import Forgetful
+from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.model.views import SlotViews
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.quorum.slot_columns import digests_as_bytes, slots_as_bytes
@@ -35,7 +35,7 @@ class Node:
     """The node of a replica: its questions wait for their answers."""
 
     own_id = 1
-    keeping = Forgetful()
+    keeping = NoPersistence()
     replay = None
 
     def __init__(self) -> None:

@@ -130,10 +130,10 @@ def test_a_node_that_stops_hands_over_what_it_serves_while_it_is_there(cluster: 
 
 def test_a_node_without_the_majority_of_its_slots_asks_to_be_passed_over_until_it_reaches_one_again(cluster: Cluster) -> None:
     node = cluster.nodes[1]
-    assert node.quorum.reaches_enough()
+    assert node.quorum.can_reach_majority()
     cluster.cut(node)
-    cluster.net.until(lambda: not node.quorum.reaches_enough(), 30)
+    cluster.net.until(lambda: not node.quorum.can_reach_majority(), 30)
     assert not node.quorum.holds_lease()
     cluster.net.heal()
-    cluster.net.until(node.quorum.reaches_enough, 30)
+    cluster.net.until(node.quorum.can_reach_majority, 30)
     cluster.served()

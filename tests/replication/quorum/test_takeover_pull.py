@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from hypercache.changes.stamps import make_stamp
-from hypercache.replication.quorum.contracts import Forgetful
+from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.model.takeover import Phase
 from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
@@ -38,7 +38,7 @@ def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
 def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
     """Return what a primary of five has of the key when it has taken the slot from two that are ahead of it."""
     asked: list[tuple[int, Any, Any]] = []
-    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=Forgetful(), seconds=lambda: 0.0, stir=lambda: None)
+    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, stir=lambda: None)
     node.is_linked = lambda node_id: node_id in replicas
     node.ask = lambda *question: not asked.append(question)
     replicas = {}

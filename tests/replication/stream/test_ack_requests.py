@@ -9,7 +9,7 @@ import pytest
 
 from hypercache.changes.apply import DONE, RETRY_LATER
 from hypercache.changes.message_builder import records_request
-from hypercache.changes.outbox import COPIED, Alike
+from hypercache.changes.outbox import COPIED, KeyBatch
 from hypercache.changes.record_batches import PROMPT, tell_keys
 from hypercache.limits import REPLICATION_RETRY_FIRST_MS
 from hypercache.replication.stream.handler import ReplicateHandler
@@ -71,15 +71,15 @@ def test_records_that_were_told_past_the_outbox_and_put_off_are_told_again() -> 
     for key in keys:
         source.store.put(key, b"v")
     source.store.dirty.clear()
-    assert source.feed.takes_runs
+    assert source.feed.accepts_batches
     told, run, alone, _ = tell_keys(source.store, keys, 0, COPIED)
     assert (run, alone) == (keys, [])
     request = records_request("default", told, NUMBER)
-    [event] = opened(source.feed.tell(source.store, request, Alike(run, COPIED), NUMBER))
+    [event] = opened(source.feed.tell(source.store, request, KeyBatch(run, COPIED), NUMBER))
     assert event.message.value == told
     assert not source.feed.is_in_sync
     source.feed.answered(NUMBER, LATER, NOW_MS)
-    assert not source.feed.takes_runs or source.feed.waiting == len(keys)
+    assert not source.feed.accepts_batches or source.feed.waiting == len(keys)
     [(operation, _, value, *_)] = source.produce(NOW_MS + REPLICATION_RETRY_FIRST_MS)
     assert (operation, value) == (Operation.RECORDS, told)
 
@@ -88,7 +88,7 @@ def test_what_waits_goes_before_what_is_told_past_the_outbox() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.drain()
-    assert not source.feed.takes_runs
+    assert not source.feed.accepts_batches
 
 
 @pytest.mark.parametrize(

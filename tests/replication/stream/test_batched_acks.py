@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.limits import JOINT_ANSWERS_COUNT
-from hypercache.replication.stream.batched_acks import take_answers
+from hypercache.replication.stream.batched_acks import handle_batched_acks
 from hypercache.wire import Capability
 from hypercache.wire.messages import RecordsTaken, ReplicateResponse
 from tests.replication.test_ring import Cluster
@@ -81,5 +81,5 @@ def test_numbers_that_are_cut_short_are_left_out(pair: Cluster) -> None:
     link = writer.replicator.link_to(reader.identity.node_id)
     heard: list[Any] = []
     link.exchanges.expect(7, ReplicateResponse.TYPE, lambda number, answer: heard.append((number, answer)), 9.0)
-    take_answers(link, RecordsTaken(bytes([0, 0, 0, 7, 0, 0])))
+    handle_batched_acks(link, RecordsTaken(bytes([0, 0, 0, 7, 0, 0])))
     assert heard == [(7, ReplicateResponse(0, 0))]

@@ -17,7 +17,7 @@ from hypercache.core import COMPILED, REASON
 from hypercache.limits import JOINT_ANSWERS_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.net.peers.handlers import ToldHandler
-from hypercache.replication.stream.batched_acks import JointAnswers, take_answers
+from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, Extension, Operation, Status
@@ -44,8 +44,8 @@ class Replica:
         self.keyspace = Keyspace(origin=1, rng=random.Random(1))
         self.keyspace.advance(NOW_MS)
         self.store: Any = self.keyspace.by_name("default")
-        handler: Any = ReplicateHandler(Applier(self.keyspace), None, JointAnswers(self.clock))
-        self.factory = peer_factory(handler, ToldHandler(RecordsTaken, take_answers), clock=self.clock)
+        handler: Any = ReplicateHandler(Applier(self.keyspace), None, BatchedAcks(self.clock))
+        self.factory = peer_factory(handler, ToldHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
         self.factory.wall = lambda: NOW_MS / 1000
         self.looks = 0
         self.factory.after_read = self.look
@@ -153,7 +153,7 @@ def test_a_store_takes_records_on_the_terms_of_their_moment(replica: Replica, ch
     if change == "aside":
         replica.keyspace.aside["default"] = replica.store
     elif change == "arbiter":
-        replica.store.arbiter = object()
+        replica.store.conflict_resolver = object()
     elif change == "replaced":
         del replica.keyspace.stores["default"]
     else:

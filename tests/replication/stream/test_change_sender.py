@@ -134,7 +134,7 @@ class Listening(Sink):
         self.minding = minding
         self.keys: list[bytes] = []
 
-    def minds(self, store: Any) -> bool:
+    def wants_changes(self, store: Any) -> bool:
         return self.minding
 
     def changed(self, store: Any, whole: Any, deadlines: Any) -> None:
@@ -152,7 +152,7 @@ def test_another_sink_hears_of_all_that_it_minds(net: Network, minding: bool) ->
 
 
 def halfway(cluster: Steady) -> None:
-    cluster.writer.replication.changes.halfway = lambda: True
+    cluster.writer.replication.changes.script_suspended = lambda: True
 
 
 def traced(cluster: Steady) -> None:

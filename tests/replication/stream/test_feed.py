@@ -15,7 +15,7 @@ from hypercache.limits import (
     REPLICATION_SLICE_COUNT,
     TRANSFER_PART_BYTES,
 )
-from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import FLUSH_COMMAND, Feed
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Keyspace, Store
@@ -179,7 +179,7 @@ def test_a_key_written_often_before_it_is_sent_is_sent_once() -> None:
 def owe(source: Source, keys: list[bytes]) -> list[tuple[int, bool]]:
     """Promise the peer records; return where it will be noted that the promise is kept, or not."""
     ended: list[tuple[int, bool]] = []
-    source.feed.owe(Owed("default", keys, lambda taken, complete: ended.append((taken, complete))))
+    source.feed.add_backfill(Backfill("default", keys, lambda taken, complete: ended.append((taken, complete))))
     return ended
 
 
@@ -205,13 +205,13 @@ def test_a_base_peers_full_copy_has_every_record_and_tombstone_of_the_slots_that
 def test_a_peer_that_is_linked_hears_of_the_floors_that_it_has_not_taken() -> None:
     source = Source()
     source.store.flush()
-    source.feed.tell_floors(source.keyspace.stores)
+    source.feed.send_floors(source.keyspace.stores)
     assert source.produce() == [(Operation.APPLY, b"", FLUSH_COMMAND, 0, source.store.floor, 0)]
     source.answer(1)
-    source.feed.tell_floors(source.keyspace.stores)
+    source.feed.send_floors(source.keyspace.stores)
     assert source.produce() == []
     source.feed.linked(restarted=True)
-    source.feed.tell_floors(source.keyspace.stores)
+    source.feed.send_floors(source.keyspace.stores)
     assert source.produce()[0][4] == source.store.floor
 
 

@@ -8,9 +8,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hypercache.limits import ANTI_ENTROPY_WANTED_MAX_COUNT
-from hypercache.replication.stream.backfill import Owed
+from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.sync.diff import compare, keys_of, known_records, summary, wanted_records
-from hypercache.replication.sync.rate_limit import Pace
+from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace, Store
 from hypercache.wire.messages import KnownRecord, SlotPull
@@ -121,7 +121,7 @@ def test_all_keys_of_slots_are_found_where_no_hashes_are_given() -> None:
 
 def test_a_promise_ends_once_when_all_is_answered() -> None:
     ended: list[tuple[int, bool]] = []
-    owed = Owed("default", [b"a", b"b"], lambda taken, complete: ended.append((taken, complete)))
+    owed = Backfill("default", [b"a", b"b"], lambda taken, complete: ended.append((taken, complete)))
     for _ in range(2):
         owed.keys.popleft()
         owed.sent(100)
@@ -134,7 +134,7 @@ def test_a_promise_ends_once_when_all_is_answered() -> None:
 
 
 def test_a_pace_holds_back_what_exceeds_it_and_makes_good_for_no_rest() -> None:
-    pace = Pace(1000, 0.0)
+    pace = RateLimit(1000, 0.0)
     assert pace.wait(0.0) == 0
     pace.spend(2000)
     wait = pace.wait(0.0)
@@ -149,6 +149,6 @@ def test_a_pace_holds_back_what_exceeds_it_and_makes_good_for_no_rest() -> None:
 
 
 def test_a_pace_of_nothing_is_none() -> None:
-    pace = Pace(0, 0.0)
+    pace = RateLimit(0, 0.0)
     pace.spend(1 << 40)
     assert pace.wait(0.0) == 0

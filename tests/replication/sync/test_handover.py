@@ -74,7 +74,7 @@ def test_nothing_is_served_before_the_old_primary_has_heard_and_all_that_it_took
 
 def test_nothing_is_served_before_a_script_has_ended_that_changes_it_at_the_old_primary(pair: Pair) -> None:
     runs = True
-    pair.old.replication.changes.halfway = lambda: runs
+    pair.old.replication.changes.script_suspended = lambda: runs
     pair.write_unsent(b"k", b"half")
     pair.pass_on(pair.old)
     pair.pass_on(pair.new, again=True)

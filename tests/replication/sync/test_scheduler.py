@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.limits import ANTI_ENTROPY_REST_MAX_SECONDS, ANTI_ENTROPY_REST_MIN_SECONDS, ANTI_ENTROPY_SLICE_COUNT
-from hypercache.replication.sync.rate_limit import Pace
-from hypercache.replication.sync.scheduler import Slices
+from hypercache.replication.sync.rate_limit import RateLimit
+from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.store import Store
 from tests.cluster.network import GivenRing
 
@@ -25,7 +25,9 @@ KEYS = 20_000
 class Loop(Clock):
     """A clock on which work takes time, and others may keep the loop."""
 
-    def pieces(self, slices: Slices, count: int, records: int, seconds: float = 0.0, *, urgent: bool = False) -> list[float]:
+    def pieces(
+        self, slices: SliceScheduler, count: int, records: int, seconds: float = 0.0, *, urgent: bool = False
+    ) -> list[float]:
         """Add pieces of work; return when each was done."""
         done: list[float] = []
 
@@ -52,21 +54,21 @@ def loop() -> Loop:
 
 
 def test_a_slice_ends_after_so_many_records(loop: Loop) -> None:
-    slices = Slices(loop, Pace(0, 0.0))
+    slices = SliceScheduler(loop, RateLimit(0, 0.0))
     done = loop.pieces(slices, 100, ANTI_ENTROPY_SLICE_COUNT // 4)
     loop.until(lambda: len(done) == 100)
     assert max(map(done.count, done)) == 4
 
 
 def test_the_next_slice_waits_as_long_as_the_last_one_took(loop: Loop) -> None:
-    slices = Slices(loop, Pace(0, 0.0))
+    slices = SliceScheduler(loop, RateLimit(0, 0.0))
     done = loop.pieces(slices, 10, ANTI_ENTROPY_SLICE_COUNT, 0.01)
     loop.until(lambda: len(done) == 10)
     assert all(after - before >= 0.02 for before, after in pairwise(done))
 
 
 def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
-    slices = Slices(loop, Pace(0, 0.0))
+    slices = SliceScheduler(loop, RateLimit(0, 0.0))
     done = loop.pieces(slices, 3, ANTI_ENTROPY_SLICE_COUNT)
     loop.until(lambda: len(done) == 1)
     # Something else runs when the second is due, and takes 8 ms.
@@ -79,8 +81,8 @@ def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
 
 
 def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
-    pace = Pace(1000, 0.0)
-    slices = Slices(loop, pace)
+    pace = RateLimit(1000, 0.0)
+    slices = SliceScheduler(loop, pace)
     pace.spend(10_000)
     patient = loop.pieces(slices, 1, 1)
     urgent = loop.pieces(slices, 5, ANTI_ENTROPY_SLICE_COUNT, urgent=True)
@@ -91,7 +93,7 @@ def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
 
 
 def test_a_piece_that_fails_stops_no_other(loop: Loop) -> None:
-    slices = Slices(loop, Pace(0, 0.0))
+    slices = SliceScheduler(loop, RateLimit(0, 0.0))
     slices.add(lambda: 1 // 0)
     done = loop.pieces(slices, 1, 1)
     with pytest.raises(ZeroDivisionError):

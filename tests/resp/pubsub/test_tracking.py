@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.replication.tracking import Tracked
+from hypercache.replication.tracking import TrackingSink
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.replies import NIL3, OK, bulk, integer
 from tests.resp.exchange import EngineClient, request
@@ -53,7 +53,7 @@ class Node:
         self.changes = Changes(self.door.keyspace, self.clock)
         self.trackers = self.door.server.trackers
         self.trackers.clock = self.clock
-        Tracked(self.trackers, self.changes)
+        TrackingSink(self.trackers, self.changes)
         self.clients: list[Client] = []
         self.door.server.clients = self.clients  # type: ignore[assignment]
 

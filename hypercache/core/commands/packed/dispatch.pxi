@@ -201,7 +201,7 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
         if not expires:
             finish(&made, code, &text)
         elif text.at[0] == HASH_CODE:
-            engine.store.unwatch_parts(text_of(&a[1]))
+            engine.store.unwatch_fields(text_of(&a[1]))
         engine.set(&a[1], &text, deadline, request.slot, request.hashed, PACKED)
         return True
     remove_key(engine, &a[1], request.slot, request.hashed)
