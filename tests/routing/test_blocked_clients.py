@@ -169,7 +169,7 @@ def test_other_nodes_are_asked_again_for_a_few_keys_at_a_time() -> None:
     pass_time(net, 0.1)
     waiting: Any = net.nodes[2].server.waiting
     asked: list[list[bytes]] = []
-    waiting._subscriptions.ask = lambda store, key, kind, *, again: asked[-1].append(key)
+    waiting._subscriptions.subscribe = lambda store, key, kind, *, again: asked[-1].append(key)
     for _ in range(round((BLOCKED_SLICE_SECONDS + 1) / LATENCY_SECONDS)):
         asked.append([])
         net.clock.advance(LATENCY_SECONDS)
