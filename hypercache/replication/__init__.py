@@ -1,1 +1,1 @@
-"""What travels between nodes: stamps, outboxes, feeds, and how a received change is applied."""
+"""Replication between nodes: the live change stream, anti-entropy and quorum writes."""

@@ -1,8 +1,8 @@
-"""This node's clock beside those of the members, and what follows where they are too far apart (docs/internals/replication.md).
+"""Detects clock skew between this node and the other members (docs/internals/replication.md).
 
-A stamp that is more than `replication.clock_skew_max` ahead of a node's clock is refused there. So while this clock is ahead of
-most others, what is written here would have no copies: it is refused. Once it is right again, the stamps that were given meanwhile
-are corrected, and all that they were for is copied.
+A node refuses stamps that are more than `replication.clock_skew_max` ahead of its clock. While this node's clock is ahead of most
+others, its writes could not be replicated, so it refuses them. Once the clock is correct again, the stamps issued in the meantime
+are rewritten and their records are replicated.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ _AHEAD: Final = (
 
 
 class ClockSkewMonitor:
-    """Watches how far the members' clocks are from this node's.
+    """Tracks the offsets of the members' clocks from this node's.
 
     Args:
-        skew_max_ms: by how much a stamp may be ahead, in milliseconds.
-        steady: returns seconds that no setting of the clock changes: a step of it is then noticed before a member is heard again.
+        skew_max_ms: how far a stamp may be ahead.
+        steady: returns monotonic seconds. It lets a step of the wall clock be detected before the next message from a member.
     """
 
     def __init__(
@@ -45,37 +45,37 @@ class ClockSkewMonitor:
         self._changes = changes
         self._wall = wall
         self._skew_max_ms = skew_max_ms
-        # By member that is linked: how far its clock is ahead of the steady one, in milliseconds.
+        # By connected member: how far its clock is ahead of the local monotonic clock, in milliseconds.
         self._offsets: dict[int, int] = {}
         self._refusal = ""
 
-    # What is heard
+    # Input from members
 
     def heard(self, node_id: int, now_ms: int) -> None:
-        """Take what a member says the time is, Unix milliseconds."""
+        """Record a member's reported time, in Unix milliseconds."""
         if node_id in self._offsets:
             self._offsets[node_id] = now_ms - self._steady_ms()
 
     def link_up(self, link: PeerLink) -> None:
-        """Take the clock in the greeting of a member; base peers tell none."""
+        """Record the clock in a member's greeting. Base peers send none."""
         if link.greeting is not None:
             self._offsets[link.node_id] = (link.greeting.clock >> _HLC_BITS) - self._steady_ms()
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget the clock of a member that is away."""
+        """Drop the offset of a disconnected member."""
         self._offsets.pop(link.node_id, None)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Go on: it is the same member."""
+        """Keep the offset, since it is the same member."""
 
-    # What follows
+    # Consequences
 
     def refusal(self) -> str:
-        """Return the error line to writes that would be run here; empty where they may be."""
-        behind = [ahead for ahead in self._ahead() if ahead > self._skew_max_ms]
+        """Return the error for local writes, or an empty string if they are allowed."""
+        excessive = [ahead for ahead in self._ahead() if ahead > self._skew_max_ms]
         before, self._refusal = self._refusal, ""
-        if 2 * len(behind) > len(self._offsets):
-            self._refusal = _AHEAD.format(seconds=min(behind) // 1000)
+        if 2 * len(excessive) > len(self._offsets):
+            self._refusal = _AHEAD.format(seconds=min(excessive) // 1000)
         if self._refusal and not before:
             _log.error("no writes are taken: {reason}", reason=self._refusal.partition(" ")[2])
         elif before and not self._refusal:
@@ -83,20 +83,21 @@ class ClockSkewMonitor:
         return self._refusal
 
     def correct(self, *, latest: bool) -> None:
-        """Correct the stamps that were given while this clock was ahead, where it is known to be right by now.
+        """Correct the stamps issued while this clock was ahead, if the clock is now known to be right.
 
-        It is where most members agree, and where no other node has any copies. Else it may be this clock that was set wrong.
+        It is known to be right if most members agree with it, or if no other node holds replicas. Otherwise the clock may have been
+        set back by mistake.
 
         Args:
-            latest: whether what this node holds as a primary is the latest there is; after a start others may have taken writes.
+            latest: whether this node's primary slots hold the latest data. After a restart, other nodes may have accepted writes.
         """
         limit = make_stamp(self._now_ms() + self._skew_max_ms, 0)
-        late = [store for store in self._keyspace.kept() if store.stamp > limit and _is_corrected(store)]
-        if not late or not (self._keyspace.alone or self._is_agreed):
+        affected = [store for store in self._keyspace.kept() if store.stamp > limit and _is_corrected(store)]
+        if not affected or not (self._keyspace.alone or self._is_agreed):
             return
         self._keyspace.advance(self._now_ms())
-        ahead_ms = max(milliseconds_of(store.stamp) for store in late) - self._now_ms()
-        count = sum(self._changes.correct(store, limit, anew=latest) for store in late)
+        ahead_ms = max(milliseconds_of(store.stamp) for store in affected) - self._now_ms()
+        count = sum(self._changes.correct(store, limit, anew=latest) for store in affected)
         if count:
             _log.warn(
                 "the clock was {seconds} seconds ahead and is right again: {count} records and deletions are stamped anew, copied",
@@ -122,6 +123,6 @@ class ClockSkewMonitor:
 
 
 def _is_corrected(store: Any) -> bool:
-    """Say whether a store's stamps are its node's own affair: others are agreed on, or held by a majority."""
+    """Return True if clock correction applies to the store. Stamps in Raft and quorum stores are shared with a majority."""
     kept: Store = store
     return kept.level == ASYNC and kept.log is None

@@ -1,4 +1,4 @@
-"""The ring of nodes that agree on nothing: each that was ever met holds everything."""
+"""Ring for nodes without a control plane: every node seen so far holds all slots."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ if TYPE_CHECKING:
 
 
 class FullMesh:
-    """Stands in for `hypercache.replication.ring_view.RingView` where there is no control plane.
+    """Replaces `hypercache.replication.ring_view.RingView` if there is no control plane.
 
     Attributes:
-        view: the ring as of now.
-        changed: called with the old and the new view.
+        view: the current ring.
+        changed: callbacks, called with the old and the new view.
     """
 
     def __init__(self, own_id: int) -> None:
         self.changed: list[Callable[[View, View], None]] = []
         self._nodes = {own_id}
         self._own_id = own_id
-        self.view = self._viewed()
+        self.view = self._build_view()
 
     def met(self, node_id: int) -> None:
-        """Take note of a member that keeps data."""
+        """Add a member that stores data."""
         if node_id not in self._nodes:
             self._nodes.add(node_id)
-            before, self.view = self.view, self._viewed()
-            for told in self.changed:
-                told(before, self.view)
+            before, self.view = self.view, self._build_view()
+            for callback in self.changed:
+                callback(before, self.view)
 
     @property
     def committed(self) -> View:
-        """What all agree on: nobody is suspected here."""
+        """The same as `view`, because no node is ever suspected here."""
         return self.view
 
-    def _viewed(self) -> View:
+    def _build_view(self) -> View:
         members = [RingMember(node_id, VNODES_COUNT) for node_id in self._nodes]
         return View(SlotTable.of(members, len(members)), self._own_id, self._nodes)

@@ -1,4 +1,4 @@
-"""Room at members whose memory is full: only a slot's primary evicts, so it does that for them too (consistency.md, rule 10)."""
+"""Evicts on behalf of replicas that are out of memory, since only a slot's primary may evict (consistency.md, rule 10)."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ _log = Logger()
 
 
 class RemoteEviction:
-    """Evicts as many records as members had no room for, of slots that they hold and this node is the primary of.
+    """Evicts as many records as a member refused for lack of memory, from this node's primary slots that the member holds.
 
-    What the others are told of is a deletion like any other. It is on its way before what was refused is sent again.
+    The evictions are replicated as ordinary deletions, ahead of the retry of the refused records.
 
     Args:
-        replicas_of: returns how many nodes hold a slot of a store.
+        replicas_of: returns a store's replication factor.
 
     Attributes:
-        evicted: how many keys went.
+        evicted: number of keys evicted.
     """
 
     def __init__(self, keyspace: Keyspace, ring: Ring, replicas_of: Callable[[Store], int]) -> None:
@@ -36,34 +36,34 @@ class RemoteEviction:
         self._keyspace = keyspace
         self._ring = ring
         self._replicas_of = replicas_of
-        # By member and store, how many keys are to go.
+        # Number of keys to evict, by member and store.
         self._due: dict[tuple[int, str], int] = {}
-        # What follows from a view: by member and count of replicas, of which slots this node is the primary, and which of them the
-        # member holds. The same object each time: what a store has counted by it stays good.
+        # Cache for the current view, by member and replication factor: this node's primary slots, and those of them that the member
+        # holds. Reusing the same objects keeps the store's cached counts for them valid.
         self._view: View | None = None
         self._shared: dict[tuple[int, int], tuple[bytes | bytearray, bytes]] = {}
         self._reported: set[int] = set()
 
     def want(self, node_id: int, store: str, count: int) -> None:
-        """Take note that a member had no room for so many records of a store."""
+        """Record that a member refused ``count`` records of a store for lack of memory."""
         due = self._due.get((node_id, store), 0)
         self._due[node_id, store] = min(due + count, REMOTE_EVICTION_MAX_COUNT)
 
     def forget(self, node_id: int) -> None:
-        """Evict nothing more for a member: it is away."""
+        """Cancel the evictions for a disconnected member."""
         self._due = {which: due for which, due in self._due.items() if which[0] != node_id}
 
     def work(self) -> set[int]:
-        """Evict a bounded number; return the members for which all is done that can be."""
-        left = REMOTE_EVICTION_SLICE_COUNT
+        """Evict a limited number of keys. Returns the members whose evictions are complete."""
+        budget = REMOTE_EVICTION_SLICE_COUNT
         relieved = set()
         for (node_id, name), due in list(self._due.items()):
-            if left <= 0:
+            if budget <= 0:
                 break
             store = self._keyspace.stores.get(name)
-            wanted = min(due, left)
+            wanted = min(due, budget)
             evicted = store.evict_among(self._shared_with(node_id, store), wanted) if store is not None else 0
-            left -= wanted
+            budget -= wanted
             self.evicted += evicted
             if evicted < wanted or due == wanted:
                 del self._due[node_id, name]
@@ -85,7 +85,7 @@ class RemoteEviction:
         return bool(self._due)
 
     def _shared_with(self, node_id: int, store: Store) -> bytes:
-        """Return 1 for each slot that a member holds, or is about to, and this node is the primary of, else 0."""
+        """Return 1 for each of this node's primary slots that the member holds or is about to hold."""
         view = self._ring.view
         if view is not self._view:
             self._view, self._shared = view, {}

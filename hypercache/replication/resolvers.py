@@ -1,4 +1,4 @@
-"""The conflict resolvers of a node, and what decides with them for each store that keeps version vectors."""
+"""Registry of a node's conflict resolver plug-ins, for stores that keep version vectors."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ _log = Logger()
 
 
 class ConflictResolvers:
-    """Finds resolvers by name.
+    """Looks up conflict resolvers by name.
 
     Args:
-        tiered: whether this node keeps its stores in the storage tier, which knows no vectors.
+        tiered: whether this node uses the storage tier, which does not store version vectors.
     """
 
     def __init__(self, resolvers: Mapping[str, Resolver], clock: Any, *, tiered: bool = False) -> None:
         self._resolvers = {LaterStamp.name: LaterStamp(), **resolvers}
         self._tiered = tiered
         self._clock = clock
-        # By store: when conflicts are worth another line in the log.
+        # By store: the earliest time at which conflicts are logged again.
         self._silent_until: dict[str, float] = {}
-        self._faults = FloodGate(_log, clock, "faults of conflict resolvers")
+        self._errors = FloodGate(_log, clock, "faults of conflict resolvers")
 
     def refusal(self, name: str) -> str:
-        """Return why no store can be made with a resolver; empty where one can."""
+        """Return the reason why a store cannot be created with this resolver, or an empty string if it can."""
         if self._tiered:
             return "a store in the storage tier keeps no version vectors; leave CONFLICT out, or persist otherwise"
         if name not in self._resolvers:
@@ -44,7 +44,7 @@ class ConflictResolvers:
         return ""
 
     def of(self, store: str, name: str) -> ConflictResolver:
-        """Return what decides for a store, by the name of its resolver; where this node has none of that name the log says so."""
+        """Return a store's `ConflictResolver` for the named plug-in. Logs an error if the plug-in is not installed."""
         resolver = self._resolvers.get(name)
         if resolver is None:
             _log.error(
@@ -55,10 +55,10 @@ class ConflictResolvers:
             )
         if self._tiered:
             _log.error("store {store} keeps version vectors, which the storage tier loses with each restart", store=store)
-        return ConflictResolver(name, resolver, partial(self._failed, store, name), partial(self._counted, store))
+        return ConflictResolver(name, resolver, partial(self._failed, store, name), partial(self._log_conflicts, store))
 
-    def _counted(self, store: str, count: int) -> None:
-        """Log that there are conflicts, now and then."""
+    def _log_conflicts(self, store: str, count: int) -> None:
+        """Log the conflict count, rate-limited."""
         now = self._clock.seconds()
         if now >= self._silent_until.get(store, 0.0):
             self._silent_until[store] = now + REPORTS_SECONDS
@@ -69,7 +69,7 @@ class ConflictResolvers:
             )
 
     def _failed(self, store: str, name: str, fault: str) -> None:
-        self._faults.error(
+        self._errors.error(
             "the conflict resolver {resolver} of store {store} failed, and the later stamp is taken: {fault}",
             resolver=name,
             store=store,

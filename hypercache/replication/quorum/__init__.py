@@ -1,4 +1,4 @@
-"""Stores of level `quorum` at a node (docs/internals/quorum.md)."""
+"""Stores of level `quorum`: writes acknowledged by a majority of replicas (docs/internals/quorum.md)."""
 
 from hypercache.former_names import former_module
 

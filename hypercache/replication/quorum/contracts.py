@@ -1,4 +1,4 @@
-"""What the parts of a node's stores of level `quorum` need of the node."""
+"""Interfaces between the quorum store components and their node."""
 
 from __future__ import annotations
 
@@ -13,59 +13,59 @@ if TYPE_CHECKING:
 
 
 class QuorumPersistence(Protocol):
-    """What a node keeps of its stores over a restart; `hypercache.persistence.stores.synced_epochs.StoreLevels` is the one.
+    """Persistence of quorum stores across restarts; see `hypercache.persistence.stores.synced_epochs`.
 
     Attributes:
-        waits: whether all that was acknowledged must be found by the next start: nothing is acknowledged before the disk has it.
+        waits: whether acknowledged writes must survive a restart. Nothing is then acknowledged before it is on disk.
     """
 
     waits: bool
 
     def wait(self, done: Callable[[bool], None]) -> bool:
-        """Have ``done`` called once, later, when all that has changed by now is durable; with False where the disk is full.
+        """Call ``done`` once, asynchronously, when all changes so far are durable. Its argument is False if the disk is full.
 
         Returns:
-            False where nobody waits for the disk; then ``done`` is not called.
+            False if this node does not wait for the disk. ``done`` is then never called.
         """
         ...
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Return the synced epochs of a store by slot when this node stopped; nothing where not all is there that it acknowledged.
+        """Return a store's synced epochs by slot as of the last shutdown; empty if acknowledged writes may be missing.
 
-        ``created`` is the entry that made the store.
+        ``created`` is the index of the entry that created the store.
         """
         ...
 
     def keep(self, store: str, levels: SlotViews) -> None:
-        """Keep the synced epochs of a store from now on."""
+        """Start persisting the synced epochs of a store."""
         ...
 
 
 class NoPersistence:
-    """Keeps nothing."""
+    """`QuorumPersistence` for a node that persists nothing."""
 
     waits = False
 
     def wait(self, done: Callable[[bool], None]) -> bool:
-        """Wait for nothing (`QuorumPersistence`)."""
+        """Return False: there is no disk to wait for."""
         return False
 
     def levels_of(self, store: str, created: int) -> Mapping[int, int]:
-        """Know of nothing (`QuorumPersistence`)."""
+        """Return no epochs."""
         return {}
 
     def keep(self, store: str, levels: SlotViews) -> None:
-        """Keep nothing (`QuorumPersistence`)."""
+        """Do nothing."""
 
 
 class QuorumNode(Protocol):
-    """The node; `hypercache.replication.quorum.manager.QuorumStores` is the one.
+    """The local node, as implemented by `hypercache.replication.quorum.manager.QuorumStores`.
 
     Attributes:
-        own_id: its id.
-        version: the ring version that it goes by.
-        keeping: what it keeps over a restart.
-        replay: runs commands on a copy of a value (`hypercache.raft_stores.command_replay.Replayer.replay`); None where it cannot.
+        own_id: the node's id.
+        version: the ring version that it has applied.
+        keeping: its persistence.
+        replay: runs a delta on a value (`hypercache.raft_stores.command_replay.Replayer.replay`); None if unsupported.
     """
 
     own_id: int
@@ -74,36 +74,36 @@ class QuorumNode(Protocol):
     replay: Replay | None
 
     def seconds(self) -> float:
-        """Return the time; it goes on while the machine sleeps."""
+        """Return the time on a clock that keeps running while the machine is suspended."""
         ...
 
     def holds_lease(self) -> bool:
-        """Say whether this node may answer reads at this moment."""
+        """Return True if this node may serve reads right now."""
         ...
 
     def is_linked(self, node_id: int) -> bool:
-        """Say whether another node can be reached, in its latest start that is known."""
+        """Return True if the node's latest known boot is reachable."""
         ...
 
     def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
-        """Ask another node something; False where it is away.
+        """Send a request to a node. Returns False if the node is unreachable.
 
-        The sink takes the answer, None where none is to be had, later and once.
+        ``sink`` is called once, asynchronously, with the response, or with None if the request fails.
         """
         ...
 
     def tell(self, node_id: int, message: Message) -> None:
-        """Send another node something, or lose it."""
+        """Send a one-way message, best effort."""
         ...
 
     def schedule_send(self) -> None:
-        """Have what was gathered sent at the end of this turn of the reactor."""
+        """Send the queued messages at the end of this reactor iteration."""
         ...
 
     def drain(self) -> None:
-        """Have it told now what has changed in the stores."""
+        """Dispatch the stores' journaled changes now."""
         ...
 
     def call_later(self, function: Callable[..., None], *arguments: Any) -> None:
-        """Call something behind what runs now."""
+        """Call a function after the current call has returned to the reactor."""
         ...

@@ -1,8 +1,8 @@
-"""Which slots of a primary are in step.
+"""Groups a primary's slots by their shared takeover state.
 
-A primary has thousands of slots; most hold nothing, or what all their replicas hold. They take over at the same moment, hear the
-same, and do the same. Such slots share one `Epoch`, and what it wants is done for all of them at once. A slot that hears something
-else goes on with another one, made from the one that it had.
+A primary has thousands of slots, and most are empty or identical on all replicas. They are taken over at the same time and go
+through the same steps, so they share one `Epoch`, whose effects apply to all of them at once. A slot that gets a different response
+continues with a fork of that `Epoch`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Epochs:
     """The epochs of a primary.
 
     Attributes:
-        by_slot: the one of each slot.
+        by_slot: the epoch of each slot.
     """
 
     def __init__(self) -> None:
@@ -35,25 +35,25 @@ class Epochs:
         return self._slots[epoch]
 
     def begin(self, epoch: Epoch, slots: Iterable[int]) -> None:
-        """Give an epoch to slots that have none."""
+        """Assign an epoch to slots that have none."""
         self._slots[epoch] = some = set(slots)
         self.by_slot.update(dict.fromkeys(some, epoch))
 
     def end(self, slots: Iterable[int]) -> list[Epoch]:
-        """Take their epochs from slots; return those that no slot has any more."""
+        """Remove slots from their epochs. Returns the epochs that have no slots left."""
         ended = []
         for epoch, some in self.sorted(slots).items():
-            left = self._slots[epoch]
-            left.difference_update(some)
+            remaining = self._slots[epoch]
+            remaining.difference_update(some)
             for slot in some:
                 del self.by_slot[slot]
-            if not left:
+            if not remaining:
                 del self._slots[epoch]
                 ended.append(epoch)
         return ended
 
     def part(self, epoch: Epoch, slots: Collection[int]) -> Epoch:
-        """Return an epoch that these slots share with no others: the one that they have, or one made from it."""
+        """Return an epoch exclusive to these slots: their current one, or a fork of it."""
         shared = self._slots[epoch]
         if len(slots) == len(shared):
             return epoch
@@ -63,7 +63,7 @@ class Epochs:
         return other
 
     def sorted(self, slots: Iterable[int]) -> dict[Epoch, list[int]]:
-        """Sort slots by their epochs; those without one are left out."""
+        """Group slots by epoch, omitting slots without one."""
         found: dict[Epoch, list[int]] = {}
         by_slot = self.by_slot
         for slot in slots:
@@ -74,15 +74,15 @@ class Epochs:
                 found[epoch] = [slot]
         return found
 
-    def group_current(self, told: Mapping[int, Epoch]) -> dict[Epoch, list[int]]:
-        """Sort slots by the epochs that they have by now, but for those that have begun anew since they had the given ones."""
-        return self.sorted([slot for slot, epoch in told.items() if self.is_in(slot, epoch)])
+    def group_current(self, epochs: Mapping[int, Epoch]) -> dict[Epoch, list[int]]:
+        """Group slots by their current epoch, omitting those that began a new takeover since the given epoch."""
+        return self.sorted([slot for slot, epoch in epochs.items() if self.is_in(slot, epoch)])
 
     def is_in(self, slot: int, epoch: Epoch) -> bool:
-        """Say whether a slot has not begun anew since it had this epoch; it may have another one that was made from it."""
+        """Return True if the slot's current epoch is ``epoch`` or a fork of it."""
         found = self.by_slot.get(slot)
         return found is not None and found.life is epoch.life
 
 
 Tenures = Epochs
-"""As earlier releases called it."""
+"""The name used by earlier releases."""

@@ -35,7 +35,7 @@ _MESSAGE_MAX_BYTES: Final = TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES
 
 
 class SentChange(msgspec.Struct, frozen=True, gc=False):
-    """A change that a replica was told, with the epoch that it was made in."""
+    """A change sent to a replica, with the epoch in which it was made."""
 
     slot: int
     key: bytes
@@ -44,7 +44,7 @@ class SentChange(msgspec.Struct, frozen=True, gc=False):
 
 
 class Primary(Protocol):
-    """What a feed needs of the primary (`hypercache.replication.quorum.primary.QuorumPrimary`)."""
+    """The part of `hypercache.replication.quorum.primary.QuorumPrimary` that a feed uses."""
 
     epochs: dict[int, Epoch]
     epoch_groups: Epochs
@@ -52,40 +52,40 @@ class Primary(Protocol):
 
     @property
     def view(self) -> int:
-        """The ring version that the node goes by."""
+        """The ring version that the node has applied."""
         ...
 
     def now(self) -> float:
-        """Return the time, seconds."""
+        """Return the time in seconds."""
         ...
 
     def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
-        """Ask another node something; the sink takes the answer, None where none is to be had. False where it is away."""
+        """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         ...
 
     def acknowledged(self, node_id: int, changes: Iterable[SentChange]) -> None:
-        """Note that a node holds changes."""
+        """Record that a node has acknowledged changes."""
         ...
 
     def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
-        """Return what a key is now."""
+        """Return the key's current state."""
         ...
 
     def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
-        """Note that a node holds a key under a later stamp."""
+        """Handle a node's report that it holds the key with a later stamp."""
         ...
 
 
 class QuorumFeed:
-    """Tells one replica what waits for it in an outbox, until it has acknowledged that.
+    """Sends the keys in an outbox to one replica and retries until they are acknowledged.
 
-    All that waits of a slot goes in one message, so that a replica has whole what a command changed there, or nothing of it. At
-    its limit the outbox forgets all keys; then the replica must be compared with.
+    All queued keys of a slot go in one message, so that the replica applies a command's changes atomically. On overflow the outbox
+    drops all keys, and the replica must be repaired by comparison.
 
     Attributes:
-        outbox: the keys that wait, by slot.
-        overflowed: more waited than that holds.
-        retry_at: when the replica may be sent to again, seconds by the node's clock.
+        outbox: the queued keys, by slot.
+        overflowed: whether the outbox has overflowed.
+        retry_at: the earliest time of the next send, in seconds on the node's clock.
     """
 
     def __init__(self, node_id: int, primary: Primary, limit: int) -> None:
@@ -95,48 +95,48 @@ class QuorumFeed:
         self._node_id = node_id
         self._primary = primary
         self._unanswered = 0
-        # It took nothing the last time: it may be full.
+        # The replica refused the last message, possibly because it is full.
         self._refused = False
         self._acknowledged = AcknowledgedStamps()
 
     def add(self, slot: int, keys: Mapping[bytes, Change]) -> None:
-        """Have the replica told of keys of a slot."""
+        """Queue keys of a slot."""
         if not self.outbox.add(slot, keys):
             self.overflowed = True
 
     def send(self, now: float) -> None:
-        """Send what may be sent now."""
+        """Send as much as the window and the retry delay allow."""
         while self.outbox and self._unanswered < QUORUM_WINDOW_COUNT and now >= self.retry_at:
             self._send_next(now)
 
-    # Inside
+    # Internals
 
     def _send_next(self, now: float) -> None:
-        """Send what waits of the next slots, as it is now: in one message, but for a long value."""
+        """Send the current state of the next slots' queued keys, in one message unless large values require more."""
         primary, node_id = self._primary, self._node_id
         changes: list[SentChange] = []
         records: list[QuorumRecord] = []
         size = 0
-        deleted = self._deleted() if self._refused else None
-        for slot, keys in deleted or self._waiting():
+        deleted = self._pop_deleted() if self._refused else None
+        for slot, keys in deleted or self._pop_slots():
             epoch = primary.epochs.get(slot)
-            # What is left of a former epoch was never acknowledged: told while the slot is taken over, it could win by its stamp.
+            # Leftovers of a former epoch were never acknowledged. If sent during a takeover, they could win by their stamps.
             if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 continue
             first, before = len(records), size
             for key in keys:
                 change, record = primary.told(slot, key, epoch)
                 if self._acknowledged.held or len(record.value) >= AMENDED_VALUE_MIN_BYTES:
-                    record = self._shortened(change, record)
-                more = len(key) + len(record.value) + RECORD_BYTES
-                if first and size + more > 2 * QUORUM_BATCH_BYTES:
-                    # The slots before do not wait for this one.
+                    record = self._delta_or_full(change, record)
+                record_size = len(key) + len(record.value) + RECORD_BYTES
+                if first and size + record_size > 2 * QUORUM_BATCH_BYTES:
+                    # Send the preceding slots first, so that this one does not delay them.
                     self._send(changes[:first], records[:first], now)
                     changes, records, size, first = changes[first:], records[first:], size - before, 0
-                if records and size + more > _MESSAGE_MAX_BYTES:
+                if records and size + record_size > _MESSAGE_MAX_BYTES:
                     self._send(changes, records, now)
                     changes, records, size = [], [], 0
-                size += more
+                size += record_size
                 changes.append(change)
                 records.append(record)
             if not deleted and (size >= QUORUM_BATCH_BYTES or len(records) >= QUORUM_BATCH_COUNT):
@@ -144,29 +144,29 @@ class QuorumFeed:
         if records:
             self._send(changes, records, now)
 
-    def _waiting(self) -> Iterator[tuple[int, Iterable[bytes]]]:
-        """Take one slot after the other, with its keys."""
+    def _pop_slots(self) -> Iterator[tuple[int, Iterable[bytes]]]:
+        """Pop slots with their keys from the outbox, one by one."""
         for _ in range(QUORUM_BATCH_COUNT):
             if not self.outbox:
                 return
             yield self.outbox.pop_group()
 
-    def _deleted(self) -> list[tuple[int, Iterable[bytes]]]:
-        """Take those keys of the next slots that are no more: they make room at a replica that is full."""
+    def _pop_deleted(self) -> list[tuple[int, Iterable[bytes]]]:
+        """Pop only the deleted keys of the next slots. They free memory on a full replica."""
         record = self._primary.store.record
-        gone: list[tuple[int, Iterable[bytes]]] = []
-        for slot, keys in list(self._waiting()):
-            if there := {key: COPIED for key in keys if record(key) is not None}:
-                self.add(slot, there)
-            if deleted := [key for key in keys if key not in there]:
-                gone.append((slot, deleted))
-        return gone
+        deletions: list[tuple[int, Iterable[bytes]]] = []
+        for slot, keys in list(self._pop_slots()):
+            if live := {key: COPIED for key in keys if record(key) is not None}:
+                self.add(slot, live)
+            if deleted := [key for key in keys if key not in live]:
+                deletions.append((slot, deleted))
+        return deletions
 
-    def _shortened(self, change: SentChange, record: QuorumRecord) -> QuorumRecord:
-        """Return of a long value what has changed it, where the replica has what was there before; remember what it has then."""
+    def _delta_or_full(self, change: SentChange, record: QuorumRecord) -> QuorumRecord:
+        """Return a delta instead of a large value if the replica has its base, and remember the stamp sent."""
         acknowledged, key = self._acknowledged, change.key
-        stands = acknowledged.of("", key)
-        record = (logged_operation(self._primary.store, key, stands) if stands else None) or record
+        peer_stamp = acknowledged.of("", key)
+        record = (logged_operation(self._primary.store, key, peer_stamp) if peer_stamp else None) or record
         if record.kind == AMENDED or len(record.value) >= AMENDED_VALUE_MIN_BYTES:
             acknowledged.told("", key, change.stamp, whole=record.kind != AMENDED)
         else:
@@ -176,36 +176,36 @@ class QuorumFeed:
     def _send(self, changes: list[SentChange], records: list[QuorumRecord], now: float) -> None:
         primary = self._primary
 
-        def answered(answer: Message | None) -> None:
+        def answered(response: Message | None) -> None:
             self._unanswered -= 1
-            self._answered(changes, answer)
+            self._on_response(changes, response)
 
         self._unanswered += 1
         if not primary.ask(self._node_id, QuorumWrite(primary.view, primary.store.name, tuple(records)), answered):
             self._unanswered -= 1
             self.retry_at = now + QUORUM_RETRY_SECONDS
-            self._again(changes)
+            self._requeue(changes)
 
-    def _answered(self, changes: list[SentChange], answer: Message | None) -> None:
+    def _on_response(self, changes: list[SentChange], response: Message | None) -> None:
         primary = self._primary
-        self._refused = isinstance(answer, QuorumWritten) and answer.status != Status.SUCCESS
-        if self._refused or not isinstance(answer, QuorumWritten):
+        self._refused = isinstance(response, QuorumWritten) and response.status != Status.SUCCESS
+        if self._refused or not isinstance(response, QuorumWritten):
             self.retry_at = primary.now() + QUORUM_RETRY_SECONDS
-            self._again(changes)
+            self._requeue(changes)
             return
-        later = {each.place: joined(each.hlc, each.origin) for each in answer.later if each.place < len(changes)}
-        for place, stamp in later.items():
-            change = changes[place]
+        later = {each.place: joined(each.hlc, each.origin) for each in response.later if each.place < len(changes)}
+        for index, stamp in later.items():
+            change = changes[index]
             if stamp < change.stamp:
-                # It lacks what the change was made of.
-                self._again((change,))
+                # The replica lacks the delta's base.
+                self._requeue((change,))
             elif primary.epoch_groups.is_in(change.slot, change.epoch):
                 primary.held_later(self._node_id, change, stamp)
         primary.acknowledged(
-            self._node_id, [each for place, each in enumerate(changes) if place not in later] if later else changes
+            self._node_id, [each for index, each in enumerate(changes) if index not in later] if later else changes
         )
 
-    def _again(self, changes: Iterable[SentChange]) -> None:
+    def _requeue(self, changes: Iterable[SentChange]) -> None:
         for change in changes:
             self._acknowledged.forget("", change.key)
             if self._primary.epoch_groups.is_in(change.slot, change.epoch):

@@ -1,4 +1,4 @@
-"""What the replies of a store of level `quorum` wait for: majorities, and a lease that runs after the value was taken."""
+"""Reply guard of a quorum store: replies wait for a majority, and need a lease that is still valid after the read."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ class QuorumGuard:
     """Holds the replies of one store (`hypercache.resp.contracts.Guard`).
 
     Args:
-        patience: how long a reply may wait, seconds; with a second more for each MiB of the commands.
+        patience: how long a reply may wait, in seconds. One second is added per MiB of the commands.
     """
 
     def __init__(self, node: QuorumNode, primary: QuorumPrimary, patience: float) -> None:
         self._node = node
         self._primary = primary
-        self._patience = patience
+        self._timeout = patience
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
-        """Hold the replies to commands that have just been run; ``done`` is called when they may go."""
+        """Hold the replies of commands that have just run. ``done`` is called when they may be sent."""
         node, primary = self._node, self._primary
         if primary.store.dirty:
             node.drain()
@@ -49,41 +49,41 @@ class QuorumGuard:
         wrote = any("write" in entry.flags for entry in entries)
         if not leased:
             if all(map(_names_no_key, entries, requests)):
-                # Nobody has made these wait for a lease, since they belong to no slot.
+                # These commands belong to no slot, so the router did not make them wait for a lease.
                 return False
             node.call_later(done, _MAYBE if wrote else NO_LEASE)
             return True
         if not all(entry.has_keys for entry in entries):
-            # A command on data that names no key tells of all that there are.
-            return primary.hold(primary.pending.unsettled(), done, node.seconds() + self._patience, wrote=wrote)
-        # A long value takes its time to the replicas.
-        patience = self._patience + transfer_seconds(sum(sum(map(len, request)) for request in requests))
+            # A data command without keys can reveal any key.
+            return primary.hold(primary.pending.unsettled(), done, node.seconds() + self._timeout, wrote=wrote)
+        # A large value takes longer to reach the replicas.
+        timeout = self._timeout + transfer_seconds(sum(sum(map(len, request)) for request in requests))
         keys = [
-            (slot_of(request[at]), request[at])
+            (slot_of(request[i]), request[i])
             for entry, request in zip(entries, requests, strict=True)
-            for at in key_places(entry, request)
+            for i in key_places(entry, request)
         ]
-        return primary.hold(keys, done, node.seconds() + patience, wrote=wrote)
+        return primary.hold(keys, done, node.seconds() + timeout, wrote=wrote)
 
 
 def _names_no_key(entry: Command, request: list[bytes]) -> bool:
-    """Say whether a command on keys is so malformed that none is found in it: it is answered with an error, and touches nothing."""
+    """Return True if a command is too malformed to contain its keys. It only gets an error and touches no data."""
     return entry.has_keys and not entry.runs_script and not key_places(entry, request)
 
 
 def bounded(server: ServerContext, call: Call, most: int) -> Call:
-    """Return what runs a command here, unless it would make a value that no message can hold.
+    """Wrap ``call`` so that it refuses commands that would create a value too large for one message.
 
-    ``most`` is the longest value, in bytes.
+    ``most`` is the maximum value size in bytes.
     """
 
     def within(entry: Command, request: list[bytes]) -> bytes:
         if sum(map(len, request)) > most:
             return error(_TOO_LARGE.format(most=most))
-        longest, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, most)
+        previous_max, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, most)
         try:
             return call(entry, request)
         finally:
-            server.value_max_bytes = longest
+            server.value_max_bytes = previous_max
 
     return within

@@ -1,4 +1,4 @@
-"""What nodes ask of each other about stores of level `quorum`, and leases."""
+"""Peer message handlers for quorum stores and leases."""
 
 from __future__ import annotations
 
@@ -33,45 +33,45 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class QuorumHandler:
-    """Takes one type of message about stores of level `quorum`."""
+    """Handles one type of quorum store message."""
 
     requires_auth = True
 
     def __init__(self, stores: QuorumStores, message_type: int, name: str, *, answers: bool = True) -> None:
         self.message_type = message_type
         self._stores = stores
-        self._name = name  # what is asked (`QuorumStores.take`)
-        self._answers = answers  # whether the sender waits for an answer
+        self._name = name  # the request name for `QuorumStores.take`
+        self._answers = answers  # whether the sender expects a response
 
     def handle(self, context: PeerContext, message: Any) -> Any:
-        """Answer a member."""
+        """Handle a member's message."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members hold slots") if self._answers else None
         self._stores.advance(context.now_ms)
-        answer = self._stores.take(self._name, context.node_id, message)
-        return answer if self._answers else None
+        response = self._stores.take(self._name, context.node_id, message)
+        return response if self._answers else None
 
 
 @implementer(IMessageHandler)
 class LeaseHandler:
-    """Answers LeaseRequest."""
+    """Handles LeaseRequest."""
 
     message_type = LeaseRequest.TYPE
     requires_auth = True
 
-    def __init__(self, desk: LeaseService) -> None:
-        self._desk = desk
+    def __init__(self, leases: LeaseService) -> None:
+        self._leases = leases
 
     def handle(self, context: PeerContext, message: LeaseRequest) -> GenericError | LeaseResponse | Deferred[LeaseResponse]:
-        """Grant a member a lease, or say why not."""
+        """Grant or refuse a member's lease."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members have leases")
-        return impostor(context.link, message.node_id) or self._desk.request(message.node_id, message.boot, message.applied)
+        return impostor(context.link, message.node_id) or self._leases.request(message.node_id, message.boot, message.applied)
 
 
 @implementer(IMessageHandler)
 class PauseHandler:
-    """Answers QuorumPause."""
+    """Handles QuorumPause."""
 
     message_type = QuorumPause.TYPE
     requires_auth = True
@@ -86,14 +86,14 @@ class PauseHandler:
         return self._pause.pause(context.node_id)
 
 
-def quorum_handlers(stores: QuorumStores, desk: LeaseService) -> list[Any]:
-    """Return the handlers of a node."""
+def quorum_handlers(stores: QuorumStores, leases: LeaseService) -> list[Any]:
+    """Return all quorum handlers of a node."""
     return [
         QuorumHandler(stores, QuorumCompare.TYPE, "compare"),
         QuorumHandler(stores, QuorumWrite.TYPE, "write"),
         QuorumHandler(stores, QuorumPull.TYPE, "pull"),
         QuorumHandler(stores, QuorumLevel.TYPE, "level", answers=False),
-        LeaseHandler(desk),
+        LeaseHandler(leases),
         PauseHandler(stores.pause),
         ToldHandler(QuorumResume, lambda link, message: stores.pause.resume(link.node_id, message.view)),
     ]

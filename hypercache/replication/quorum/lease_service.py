@@ -1,4 +1,4 @@
-"""Leases of nodes: asked for in time, and granted by the leader behind a round of reads (consistency.md, rule 4)."""
+"""Node leases: holders renew them early, and the leader grants them after a ReadIndex round (consistency.md, rule 4)."""
 
 from __future__ import annotations
 
@@ -28,75 +28,75 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.model.leases import LeaseRound
 
 _log = Logger()
-_AHEAD_SHARE: Final = 0.6
-"""A lease is renewed when so much of it, or less, is left."""
+_RENEW_FRACTION: Final = 0.6
+"""A lease is renewed when at most this fraction of it remains."""
 
-_ASKED_SHARE: Final = 0.25
-"""An answer is waited for so much of a lease before another request is made."""
+_RETRY_FRACTION: Final = 0.25
+"""An unanswered request is repeated after this fraction of the lease duration."""
 
 
 class Log(Protocol):
-    """What leases need of the log; `hypercache.cluster.control_plane.ControlPlane` has it."""
+    """The part of `hypercache.cluster.control_plane.ControlPlane` that leases use."""
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node believes that it is the leader."""
         ...
 
     @property
     def leader(self) -> int:
-        """Who leads, as far as this node knows; 0 for nobody."""
+        """The leader known to this node; 0 for none."""
         ...
 
     @property
     def state(self) -> ControlState:
-        """What is agreed on, as far as this node has applied it."""
+        """The cluster state that this node has applied."""
         ...
 
     @property
     def applied(self) -> int:
-        """The last entry that this node has applied."""
+        """Index of the last applied entry."""
         ...
 
     @property
     def last_control_index(self) -> int:
-        """The last entry of the control plane in this node's log, committed or not."""
+        """Index of the last control plane entry in this node's log, committed or not."""
         ...
 
     def read(self) -> Deferred[None]:
-        """Wait until what was applied may be read: a round of reads that begins later has confirmed the leader."""
+        """Wait until the applied state may be read: a ReadIndex round started after this call has confirmed the leader."""
         ...
 
 
 class LeaseService:
-    """The leader's side."""
+    """Grants leases on the leader."""
 
     def __init__(self, log: Log, *, seconds: float, clock: Any) -> None:
         self._log = log
         self._clock = clock
         self._grants = Grants(seconds)
-        self._answers: dict[int, Deferred[LeaseResponse]] = {}
+        self._responses: dict[int, Deferred[LeaseResponse]] = {}
         self._number = 0
         self._scheduled = False
 
     def request(self, node_id: int, boot: int, applied: int) -> LeaseResponse | Deferred[LeaseResponse]:
-        """Answer a request.
+        """Handle a lease request.
 
         Args:
-            node_id: who asks.
-            boot: its start.
-            applied: the last entry that it has applied.
+            node_id: the requesting node.
+            boot: its boot number.
+            applied: the index of its last applied entry.
         """
         if not self._log.leads:
             return _refused(ErrorCode.NOT_LEADER, self._log.state)
         self._number += 1
         if not self._grants.ask(node_id, boot, applied, self._number):
             return _refused(ErrorCode.RATE_LIMITED, self._log.state)
-        answer = self._answers[self._number] = Deferred()
+        response = self._responses[self._number] = Deferred()
         if not self._scheduled:
             self._scheduled = True
             self._clock.callLater(0, self._begin)
-        return answer
+        return response
 
     def _begin(self) -> None:
         self._scheduled = False
@@ -113,10 +113,10 @@ class LeaseService:
         boots = {node_id: member.boot for node_id, member in state.members.items()}
         for grant in self._grants.grant(confirmed, log.last_control_index, boots):
             if grant.seconds:
-                answer = LeaseResponse(Status.SUCCESS, 0, int(grant.seconds * 1000), state.ring_version)
+                response = LeaseResponse(Status.SUCCESS, 0, int(grant.seconds * 1000), state.ring_version)
             else:
-                answer = LeaseResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, state.ring_version)
-            self._answers.pop(grant.exchange).callback(answer)
+                response = LeaseResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, state.ring_version)
+            self._responses.pop(grant.exchange).callback(response)
 
     def _failed(self, failure: Failure, begun: LeaseRound) -> None:
         failure.trap(HyperCacheError)
@@ -124,16 +124,16 @@ class LeaseService:
 
     def _refuse(self, begun: LeaseRound) -> None:
         for _, _, _, exchange in begun.requests:
-            self._answers.pop(exchange).callback(_refused(ErrorCode.NOT_LEADER, self._log.state))
+            self._responses.pop(exchange).callback(_refused(ErrorCode.NOT_LEADER, self._log.state))
 
 
 class LeaseRenewer:
-    """The holder's side: asks again before its lease ends.
+    """Renews this node's lease before it ends.
 
     Args:
-        boot: this start of the node.
-        desk: answers, where this node leads itself.
-        link_to: returns the link to a member; None while it cannot be reached.
+        boot: this node's boot number.
+        desk: handles the request if this node is the leader.
+        link_to: returns the link to a member, or None while it is unreachable.
     """
 
     def __init__(
@@ -149,42 +149,42 @@ class LeaseRenewer:
         self._stores = stores
         self._boot = boot
         self._log = log
-        self._desk = desk
+        self._service = desk
         self._link_to = link_to
         self._seconds = seconds
-        self._asked = 0.0
-        self._waits = False
+        self._requested_at = 0.0
+        self._in_flight = False
 
     def look(self) -> None:
-        """Ask, where it is time to."""
+        """Request a renewal if one is due."""
         stores = self._stores
         now = stores.seconds()
-        if stores.lease.until - now > self._seconds * _AHEAD_SHARE or not stores.registered:
+        if stores.lease.until - now > self._seconds * _RENEW_FRACTION or not stores.registered:
             return
-        if self._waits and now - self._asked < self._seconds * _ASKED_SHARE:
+        if self._in_flight and now - self._requested_at < self._seconds * _RETRY_FRACTION:
             return
         leader = self._log.leader
         if not leader:
             return
-        self._asked, self._waits = now, True
+        self._requested_at, self._in_flight = now, True
 
         def answered(answer: Any) -> None:
-            if now == self._asked:
-                self._waits = False
+            if now == self._requested_at:
+                self._in_flight = False
             if isinstance(answer, LeaseResponse) and answer.status == Status.SUCCESS:
                 stores.lease.granted(now, answer.lease_ms / 1000)
 
         applied = self._log.applied
         if leader == stores.own_id:
-            given = self._desk.request(stores.own_id, self._boot, applied)
-            if isinstance(given, Deferred):
-                given.addCallback(answered)
+            result = self._service.request(stores.own_id, self._boot, applied)
+            if isinstance(result, Deferred):
+                result.addCallback(answered)
             else:
-                answered(given)
+                answered(result)
             return
         link = self._link_to(leader)
         if link is None:
-            self._waits = False
+            self._in_flight = False
             return
         try:
             link.ask(
@@ -197,19 +197,19 @@ class LeaseRenewer:
 
 
 def last_control_index(log: RaftLog, applied: int, known: int) -> int:
-    """Return the last entry of the control plane in a log, committed or not.
+    """Return the index of the last control plane entry in a log, committed or not.
 
     Args:
         log: the log.
-        applied: the last entry that was applied.
-        known: the last one of the control plane among those.
+        applied: the index of the last applied entry.
+        known: the index of the last applied control plane entry.
     """
     last = log.last_index
     first = max(applied + 1, log.first_index)
     for back, entry in enumerate(reversed(log.entries(first, last))):
         if entry.type == EntryType.DATA and _is_control(entry.data):
             return last - back
-    # What a snapshot holds was not counted.
+    # The entries covered by a snapshot were not inspected.
     return max(known, log.snapshot.index)
 
 
@@ -217,7 +217,7 @@ def _is_control(data: bytes) -> bool:
     try:
         return split_entry(proposal_of(data).data)[2] == EntryKind.CONTROL
     except MalformedMessageError:
-        # Nobody applies it; to take it for one costs a refusal.
+        # No node applies this entry. Counting it as a control entry costs at most a refused lease.
         return True
 
 

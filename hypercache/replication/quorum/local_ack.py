@@ -1,4 +1,4 @@
-"""What a primary's own node holds for good: in a majority it counts like any other replica, once its disk has it."""
+"""The primary's own acknowledgements. It counts towards a majority like any replica, once a change is on its disk."""
 
 from __future__ import annotations
 
@@ -14,43 +14,43 @@ if TYPE_CHECKING:
 
 
 class LocalAcks:
-    """What is to follow once the disk has what is held here by then; at once, where nobody waits for the disk.
+    """Callbacks that run once the local changes are durable, or immediately if the node does not wait for the disk.
 
-    While the disk is full it is tried again, so that a node without room counts in no majority.
+    While the disk is full the wait is retried, so a node without disk space counts in no majority.
     """
 
     def __init__(self, node: QuorumNode) -> None:
         self._node = node
-        # By what it is about, so that of each key the last change alone waits.
+        # Keyed by subject, so that only the latest change of each key waits.
         self._calls: dict[Hashable, Call] = {}
 
     @property
     def waits(self) -> bool:
-        """Whether the disk is waited for at all."""
+        """Whether this node waits for the disk."""
         return self._node.keeping.waits
 
     def then(self, about: Iterable[Hashable], call: Call) -> None:
-        """Do something after the next `wait`; what was to follow about the same is not done any more.
+        """Register a callback for the next `wait`, replacing earlier callbacks for the same subjects.
 
         Args:
-            about: what it is about.
-            call: is given those of them about which nothing else is to follow by then, once for all of them.
+            about: the subjects.
+            call: called once, with those subjects for which it was not replaced.
         """
         self._calls.update(dict.fromkeys(about, call))
 
     def wait(self) -> None:
-        """Do what is to follow when all that has changed by now is durable."""
+        """Run the registered callbacks once all changes so far are durable."""
         calls, self._calls = self._calls, {}
         if calls and not self._node.keeping.wait(partial(self._waited, calls)):
             self._waited(calls, True)
 
     def _waited(self, calls: dict[Hashable, Call], durable: bool) -> None:
         if not durable:
-            # The next tick waits again.
+            # The next tick retries.
             self._calls = calls | self._calls
             return
-        once: dict[Call, list[Any]] = {}
+        by_callback: dict[Call, list[Any]] = {}
         for about, call in calls.items():
-            once.setdefault(call, []).append(about)
-        for call, what in once.items():
-            call(what)
+            by_callback.setdefault(call, []).append(about)
+        for call, subjects in by_callback.items():
+            call(subjects)

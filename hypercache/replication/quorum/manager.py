@@ -50,35 +50,34 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
-_PATIENCE_SHARE: Final = 0.8
-"""A reply is given up so long before whoever forwarded the command gives it up."""
+_TIMEOUT_FRACTION: Final = 0.8
+"""A held reply times out after this fraction of the forwarding timeout, so before the forwarding node gives up."""
 
 
 class QuorumStores(Sink):
     """All stores of level `quorum` of a node.
 
     Args:
-        boot: which start of the node this is.
-        link_to: returns the link to a member; None while it cannot be reached.
-        clock: the reactor, whose time goes on while the machine sleeps.
-        lease: how long a lease runs, seconds; the same on every node.
-        timeout: how long a client may wait for a majority, seconds.
-        outbox_max: how many keys may wait for one replica of a store.
-        value_max: the longest value, in bytes: a record travels in one message.
+        boot: this node's boot number.
+        link_to: returns the link to a member, or None while it is unreachable.
+        clock: the reactor. Its time keeps running while the machine is suspended.
+        lease: the lease duration in seconds; the same on every node.
+        timeout: how long a client may wait for a majority, in seconds.
+        outbox_max: maximum number of queued keys per replica and store.
+        value_max: maximum value size in bytes. A record must fit in one message.
 
     Attributes:
-        own_id: this node.
-        version: the ring version that it goes by.
-        registered: whether this start of it is known to all; it takes no part before.
-        lease: its lease.
-        stores: by name.
+        own_id: this node's id.
+        version: the ring version that it has applied.
+        registered: whether this boot is committed in the cluster state. The node takes no part before that.
+        lease: this node's lease.
+        stores: the stores by name.
         pause: holds back commands around a planned change of primaries.
-        value_max: as given.
-        has_majorities: whether it reached a majority of every slot's replicas when it looked last.
-        keeping: what is kept of the stores over a restart.
-        replay: runs commands on a copy of a value, for changes of long ones; None where this node cannot, and gets them whole.
-        wants_lease: called often while there are stores.
-        opened: called when there are other stores than before.
+        has_majorities: whether a majority of every slot's replicas was reachable at the last check.
+        keeping: persists the stores' state across restarts.
+        replay: runs a delta on a large value. If None, this node is sent full values.
+        wants_lease: called on every tick while there are stores.
+        opened: called when the set of stores changes.
     """
 
     def __init__(
@@ -104,8 +103,8 @@ class QuorumStores(Sink):
         self.has_majorities = False
         self.keeping: QuorumPersistence = NoPersistence()
         self.replay: Replay | None = None
-        self.wants_lease: Callable[[], None] = _nobody
-        self.opened: Callable[[], None] = _nobody
+        self.wants_lease: Callable[[], None] = _noop
+        self.opened: Callable[[], None] = _noop
         self._boot = boot
         self._keyspace = keyspace
         self._changes = changes
@@ -116,15 +115,15 @@ class QuorumStores(Sink):
         self._timeout = timeout
         self._outbox_max = outbox_max
         self._guards: dict[str, QuorumGuard] = {}
-        # The latest start of each node that was heard of; the link to each that was seen last.
+        # The latest known boot of each node, and the last link seen to each.
         self._boots: dict[int, int] = {}
         self._links: dict[int, PeerLink] = {}
-        self._held: list[tuple[float, Any, int, Any, Deferred[Any]]] = []
-        # Since when this node reaches too few of those that hold slots with it; None while it reaches enough.
+        self._deferred: list[tuple[float, Any, int, Any, Deferred[Any]]] = []
+        # Since when this node has been cut off from the majority of one of its slots; None if it is not.
         self._cut_off_since: float | None = None
-        # Since when all nodes of the ring are there and in sync; None while one is not.
-        self._whole_since: float | None = None
-        self._stirred = False
+        # Since when all nodes of the ring have been up and in sync; None if one is not.
+        self._all_up_since: float | None = None
+        self._send_scheduled = False
         self._watching = False
         self._ticking = Duty(self._tick, clock)
         self.pause = HandoverPause(
@@ -132,13 +131,13 @@ class QuorumStores(Sink):
         )
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Stop the periodic tick."""
         self._ticking.stop()
 
-    # What all agree on
+    # Cluster state
 
     def applied(self, before: ControlState, state: ControlState) -> None:
-        """Take what an entry, or a snapshot, made of the control plane; the ring and the stores have taken it."""
+        """Handle a new cluster state from an entry or snapshot. The ring and the keyspace have already applied it."""
         if state.ring_version == self.version:
             return
         view = self._ring.committed
@@ -154,24 +153,24 @@ class QuorumStores(Sink):
         )
         opened = dict(self.stores)
         wanted = {name: each for name, each in state.stores.items() if each.level is Level.QUORUM}
-        # Slots that this node has not served yet in a store that begins anew: a lease of a former primary may run.
+        # Slots of a recreated store that this node had not served yet. A former primary's lease may still be valid for them.
         unsettled: dict[str, frozenset[int]] = {}
-        gone: list[QuorumPrimary] = []
+        closed: list[QuorumPrimary] = []
         for name in [
             name for name, each in self.stores.items() if name not in wanted or wanted[name].created_index != each.created
         ]:
             store = self.stores.pop(name)
-            gone.append(store.primary)
+            closed.append(store.primary)
             epochs = store.primary.epochs.items()
             unsettled[name] = frozenset([slot for slot, epoch in epochs if epoch.phase not in SETTLED])
-        made = set()
+        created = set()
         for name, definition in wanted.items():
             if name not in self.stores and self._open(name, definition, state):
-                made.add(name)
+                created.add(name)
         for name, store in self.stores.items():
-            # What was made before this start was known to all may have been written to by an earlier one.
+            # A store created before this boot was registered may have been written to by an earlier boot.
             former = before.stores.get(name)
-            new = name in made and seen and was_registered and (former is None or former.created_index != store.created)
+            new = name in created and seen and was_registered and (former is None or former.created_index != store.created)
             if new:
                 store.mark_created(view)
             if wanted[name].accepted_index != store.accepted:
@@ -186,16 +185,16 @@ class QuorumStores(Sink):
                 unsettled=unsettled.get(name, frozenset()),
             )
         for node_id, member in state.members.items():
-            self._meet(node_id, member.boot)
+            self._record_boot(node_id, member.boot)
         if self.stores != opened:
-            patience = self._timeout * _PATIENCE_SHARE
-            self._guards = {name: QuorumGuard(self, store.primary, patience) for name, store in self.stores.items()}
+            timeout = self._timeout * _TIMEOUT_FRACTION
+            self._guards = {name: QuorumGuard(self, store.primary, timeout) for name, store in self.stores.items()}
             self._keyspace.refresh_guards()
             self.opened()
-        for primary in gone:
-            # Not before: who is answered may ask something else at once.
+        for primary in closed:
+            # This comes last, because a client that gets its reply may send another command at once.
             primary.give_up(list(primary.epochs))
-        self._take_held()
+        self._process_deferred()
         self.pause.ring_changed()
         self.schedule_send()
 
@@ -217,7 +216,7 @@ class QuorumStores(Sink):
             self._changes.add(self, received=False)
             self._keyspace.guard_stores(self._guard_of)
             self._ticking.start(QUORUM_TICK_SECONDS, now=False)
-        part = self.stores[name] = QuorumStore(
+        quorum_store = self.stores[name] = QuorumStore(
             self,
             self._keyspace,
             store,
@@ -228,51 +227,56 @@ class QuorumStores(Sink):
             outbox_max=self._outbox_max,
         )
         for slot, level in self.keeping.levels_of(name, definition.created_index).items():
-            part.levels.reach(slot, level)
-        self.keeping.keep(name, part.levels)
+            quorum_store.levels.reach(slot, level)
+        self.keeping.keep(name, quorum_store.levels)
         return True
 
     def _guard_of(self, store: Store) -> QuorumGuard | None:
         return self._guards.get(store.name) if store.level == QUORUM else None
 
     def of(self, store: Any) -> QuorumStore | None:
-        """Return this node's part in a store; None where it is of another level."""
+        """Return the `QuorumStore` of a store, or None if it has another level."""
         return self.stores.get(store.name) if store.level == QUORUM else None
 
     def primaries(self, store: QuorumStore) -> tuple[int, ...]:
-        """Return the primary of each slot of a store, as all agree on it."""
+        """Return the committed primary of each slot of a store."""
         return self._ring.committed.primaries_by(store.replicas)
 
     def unserved(self, store: QuorumStore) -> bytearray:
-        """Return 1 for each slot of a store whose primary this node is, and that it may not serve now."""
+        """Return 1 for each of this node's primary slots that it may not serve right now."""
         if self.holds_lease() and not self.pause.requests:
             return store.primary.unserved
         return self._ring.committed.owned_by(store.replicas)
 
     def serves_all(self, store: Any) -> bool:
-        """Say whether a command may run unchecked at this moment, whichever of this node's slots of a store it is on."""
+        """Return True if commands on any of this node's slots of the store may run right now without further checks."""
         if self.value_max < QUORUM_UNCHECKED_VALUE_BYTES or self.pause.requests:
             return False
-        part = self.of(store)
-        return part is not None and self.holds_lease() and not part.primary.pending.is_full and 1 not in part.primary.unserved
+        quorum_store = self.of(store)
+        return (
+            quorum_store is not None
+            and self.holds_lease()
+            and not quorum_store.primary.pending.is_full
+            and 1 not in quorum_store.primary.unserved
+        )
 
-    # The parts' node (`hypercache.replication.quorum.contracts.QuorumNode`)
+    # Implementation of `hypercache.replication.quorum.contracts.QuorumNode`
 
     def seconds(self) -> float:
-        """Return the time; it goes on while the machine sleeps."""
+        """Return the time on a clock that keeps running while the machine is suspended."""
         return float(self._clock.seconds())
 
     def holds_lease(self) -> bool:
-        """Say whether this node may answer reads at this moment."""
+        """Return True if this node may serve reads right now."""
         return self.lease.is_valid(self._clock.seconds())
 
     def is_linked(self, node_id: int) -> bool:
-        """Say whether another node can be reached, in its latest start that is known."""
+        """Return True if the node's latest known boot is reachable."""
         link = self._link_to(node_id)
         return link is not None and link.usable and link.boot >= self._boots.get(node_id, 0)
 
     def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
-        """Ask another node something; the sink takes the answer, None where none is to be had. False where it is away."""
+        """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         if not self.registered or not self.is_linked(node_id):
             return False
         link = self._link_to(node_id)
@@ -280,9 +284,9 @@ class QuorumStores(Sink):
         boot = link.boot
 
         def answered(number: int, answer: Message | RequestError) -> None:
-            # What an earlier start of it said proves nothing any more.
-            sound = not isinstance(answer, RequestError) and boot >= self._boots.get(node_id, 0)
-            sink(answer if sound else None)
+            # A response from an earlier boot of the node no longer proves anything.
+            valid = not isinstance(answer, RequestError) and boot >= self._boots.get(node_id, 0)
+            sink(answer if valid else None)
 
         try:
             link.ask(message, answered, timeout=REQUEST_TIMEOUT_SECONDS)
@@ -292,117 +296,117 @@ class QuorumStores(Sink):
         return True
 
     def tell(self, node_id: int, message: Message) -> None:
-        """Send another node something, or lose it."""
+        """Send a one-way message, best effort."""
         link = self._link_to(node_id)
         if link is not None and self.is_linked(node_id):
             link.send(message)
 
     def schedule_send(self) -> None:
-        """Have what was gathered sent at the end of this turn of the reactor."""
-        if not self._stirred:
-            self._stirred = True
+        """Send the queued messages at the end of this reactor iteration."""
+        if not self._send_scheduled:
+            self._send_scheduled = True
             self._clock.callLater(0, self._send)
 
     def drain(self) -> None:
-        """Have it told now what has changed in the stores."""
+        """Dispatch the stores' journaled changes now."""
         self._changes.drain()
 
     def call_later(self, function: Callable[..., None], *arguments: Any) -> None:
-        """Call something behind what runs now."""
+        """Call a function after the current call has returned to the reactor."""
         self._clock.callLater(0, function, *arguments)
 
     def _send(self) -> None:
-        self._stirred = False
+        self._send_scheduled = False
         for store in list(self.stores.values()):
             store.primary.send()
 
-    # What changes here
+    # Local changes
 
     def wants_changes(self, store: Store) -> bool:
-        """Say whether a store is one of these (`Sink`)."""
+        """Return True for quorum stores (`Sink`)."""
         return store.level == QUORUM
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Have the replicas told (`Sink`)."""
-        part = self.of(store)
-        if part is not None:
-            part.primary.changed(whole)
+        """Queue the changes for the replicas (`Sink`)."""
+        quorum_store = self.of(store)
+        if quorum_store is not None:
+            quorum_store.primary.changed(whole)
             if deadlines:
-                part.primary.changed(deadlines)
+                quorum_store.primary.changed(deadlines)
 
     def on_iteration_end(self) -> None:
-        """Send at once what the turn has changed (`Sink`)."""
-        if self._stirred:
+        """Send this iteration's changes immediately (`Sink`)."""
+        if self._send_scheduled:
             self._send()
 
-    # What others ask
+    # Peer requests
 
     def advance(self, now_ms: int) -> None:
-        """Set the time of what follows, Unix milliseconds."""
+        """Set the current time, in Unix milliseconds."""
         if self._keyspace.now_ms != now_ms:
             self._keyspace.advance(now_ms)
 
     def take(self, name: str, node_id: int, message: Any) -> Any:
-        """Have a message of another node answered by the ring version that it goes by; later, where this node has not applied that.
+        """Handle a peer's message under the ring version that it names, deferring it until this node has applied that version.
 
         Args:
-            name: what is asked: of `_ANSWERS`.
-            node_id: who asks.
-            message: with ``view`` and ``store``.
+            name: the request name, a key of `_HANDLERS`.
+            node_id: the sender.
+            message: has the fields ``view`` and ``store``.
         """
         if self._is_early(message):
-            if len(self._held) >= QUORUM_HELD_MAX_COUNT:
+            if len(self._deferred) >= QUORUM_HELD_MAX_COUNT:
                 return _stale("too much waits here for a later version of the ring")
-            answer: Deferred[Any] = Deferred()
-            self._held.append((self.seconds() + QUORUM_HELD_SECONDS, name, node_id, message, answer))
-            return answer
+            response: Deferred[Any] = Deferred()
+            self._deferred.append((self.seconds() + QUORUM_HELD_SECONDS, name, node_id, message, response))
+            return response
         if message.view < self.version:
             return _stale(f"version {message.view} of the ring is over")
         store = self.stores.get(message.store)
         if store is None:
             return _stale(f"there is no store {message.store} of level quorum")
-        answer = _ANSWERS[name](store, node_id, message)
-        return self._durable(answer) if name in _PROMISES else answer
+        response = _HANDLERS[name](store, node_id, message)
+        return self._durable(response) if name in _NEED_DURABILITY else response
 
-    def _durable(self, answer: Any) -> Any:
-        """Give an answer when the disk has all that it tells of, where the next start must find that."""
+    def _durable(self, response: Any) -> Any:
+        """Delay a response until the data that it reports is on disk, if this node waits for the disk."""
         later: Deferred[Any] = Deferred()
 
         def done(durable: bool) -> None:
-            later.callback(answer if durable else _FULL)
+            later.callback(response if durable else _FULL)
 
-        return later if self.keeping.wait(done) else answer
+        return later if self.keeping.wait(done) else response
 
     def _is_early(self, message: Any) -> bool:
-        """Say whether a message must wait until this node has applied more."""
+        """Return True if a message must wait until this node has applied more of the log."""
         return not self.registered or message.view > self.version
 
-    def _take_held(self) -> None:
-        held, self._held = self._held, []
+    def _process_deferred(self) -> None:
+        held, self._deferred = self._deferred, []
         now = self.seconds()
-        for until, name, node_id, message, answer in held:
+        for until, name, node_id, message, response in held:
             if now > until:
-                answer.callback(_stale("this node has not heard of that version of the ring"))
+                response.callback(_stale("this node has not heard of that version of the ring"))
             elif self._is_early(message):
-                self._held.append((until, name, node_id, message, answer))
+                self._deferred.append((until, name, node_id, message, response))
             else:
-                maybeDeferred(self.take, name, node_id, message).chainDeferred(answer)
+                maybeDeferred(self.take, name, node_id, message).chainDeferred(response)
 
-    # Time
+    # Periodic work
 
     def _tick(self) -> None:
         if not self.stores:
             return
         now = self.seconds()
-        self._look_at_links()
-        self._mind_deletions(now)
+        self._check_links()
+        self._update_tombstone_collection(now)
         self.has_majorities, cut_off = self._reach()
         if not cut_off:
             self._cut_off_since = None
         elif self._cut_off_since is None:
             self._cut_off_since = now
-        if self._held:
-            self._take_held()
+        if self._deferred:
+            self._process_deferred()
         self.wants_lease()
         for store in list(self.stores.values()):
             store.primary.tick(now)
@@ -413,28 +417,28 @@ class QuorumStores(Sink):
     def _reach(self) -> tuple[bool, bool]:
         """Say whether this node reaches a majority for every slot, and whether others could serve one that it cannot for that."""
         view = self._ring.committed
-        there = view.live | view.syncing
-        reached = {node_id for node_id in there if node_id == self.own_id or self.is_linked(node_id)}
+        up = view.live | view.syncing
+        reached = {node_id for node_id in up if node_id == self.own_id or self.is_linked(node_id)}
         if reached.issuperset(view.everyone()):
             return True, False
         counts = {store.replicas for store in self.stores.values()}
         lacking = [
             nodes for nodes in {order[:count] for order in view.table.orders for count in counts} if not is_majority(reached, nodes)
         ]
-        return not lacking, any(self.own_id in nodes and is_majority(there, nodes) for nodes in lacking)
+        return not lacking, any(self.own_id in nodes and is_majority(up, nodes) for nodes in lacking)
 
-    def _mind_deletions(self, now: float) -> None:
-        """Let deletions be forgotten only while nobody is away: who comes back with a record would bring it back to life."""
+    def _update_tombstone_collection(self, now: float) -> None:
+        """Collect tombstones only while all nodes are up. A returning node could otherwise resurrect a deleted record."""
         view = self._ring.committed
         if not view.live.issuperset((view.own_id, *view.everyone())):
-            self._whole_since = None
-        elif self._whole_since is None:
-            self._whole_since = now
-        forgets = self._whole_since is not None and now - self._whole_since >= QUORUM_WHOLE_SECONDS
-        for part in self.stores.values():
-            part.store.forgets = forgets
+            self._all_up_since = None
+        elif self._all_up_since is None:
+            self._all_up_since = now
+        forgets = self._all_up_since is not None and now - self._all_up_since >= QUORUM_WHOLE_SECONDS
+        for quorum_store in self.stores.values():
+            quorum_store.store.forgets = forgets
 
-    def _look_at_links(self) -> None:
+    def _check_links(self) -> None:
         for node_id in self._ring.committed.everyone():
             link = self._link_to(node_id)
             before = self._links.get(node_id)
@@ -444,12 +448,12 @@ class QuorumStores(Sink):
                 del self._links[node_id]
                 continue
             self._links[node_id] = link
-            self._meet(node_id, link.boot)
+            self._record_boot(node_id, link.boot)
             for store in self.stores.values():
                 store.primary.met(node_id)
 
-    def _meet(self, node_id: int, boot: int) -> None:
-        """Take note of a start of another node."""
+    def _record_boot(self, node_id: int, boot: int) -> None:
+        """Record another node's boot number, and handle a restart."""
         before = self._boots.get(node_id, 0)
         if boot > before:
             self._boots[node_id] = boot
@@ -457,14 +461,14 @@ class QuorumStores(Sink):
                 for store in self.stores.values():
                     store.primary.lost(node_id)
 
-    # Figures
+    # Status
 
     def can_reach_majority(self) -> bool:
-        """Say whether this node may be a primary: not once it was without the majority of a slot for as long as a lease."""
+        """Return False if this node has lacked a slot's majority for a full lease duration and should not be a primary."""
         return self._cut_off_since is None or self.seconds() - self._cut_off_since < self._lease_seconds
 
     def is_in_sync(self) -> bool:
-        """Say whether this start of the node holds all that it should of what others serve."""
+        """Return True if this boot has caught up on all its slots that other nodes serve."""
         return not self.lacking()
 
     def lacking(self) -> int:
@@ -473,33 +477,33 @@ class QuorumStores(Sink):
         return sum(store.lacking(view) for store in self.stores.values())
 
     def unready(self, plan: int) -> int:
-        """Return how many slots keep the pending plan, named by its entry, from becoming active, as far as this node knows."""
+        """Return how many slots block the pending plan, as far as this node knows. ``plan`` is the index of its entry."""
         view = self._ring.committed
         return sum(store.unready(view, plan) for store in self.stores.values())
 
     def figures(self) -> dict[str, Any]:
-        """Return what is told of it."""
+        """Return the statistics for INFO and the admin port."""
         totals = {"stores": len(self.stores), "slots": 0, "serving": 0, "pending": 0, "waiting": 0, "takeovers": 0}
         for store in self.stores.values():
             for name, value in store.figures().items():
                 totals[name] += value
-        left = max(0.0, self.lease.until - self.seconds())
-        return {f"quorum_{name}": value for name, value in totals.items()} | {"quorum_lease_ms": int(left * 1000)}
+        remaining = max(0.0, self.lease.until - self.seconds())
+        return {f"quorum_{name}": value for name, value in totals.items()} | {"quorum_lease_ms": int(remaining * 1000)}
 
 
 def _pull(store: QuorumStore, node_id: int, message: QuorumPull) -> QuorumRecords:
     return store.primary.syncing.answer(node_id, message) if not message.kind else store.replica.copy(message)
 
 
-_ANSWERS: Final[dict[str, Callable[[QuorumStore, int, Any], Any]]] = {
+_HANDLERS: Final[dict[str, Callable[[QuorumStore, int, Any], Any]]] = {
     "compare": lambda store, node_id, message: store.replica.compare(node_id, message),
     "write": lambda store, node_id, message: store.replica.write(node_id, message),
     "pull": _pull,
     "level": lambda store, node_id, message: store.primary.syncing.synced(node_id, message),
 }
 
-_PROMISES: Final = frozenset(("compare", "write"))
-"""Whose answers say what is held here."""
+_NEED_DURABILITY: Final = frozenset(("compare", "write"))
+"""Requests whose responses vouch for local data, which must therefore be durable first."""
 
 _FULL: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "the disk is full")
 
@@ -508,5 +512,5 @@ def _stale(text: str) -> GenericError:
     return GenericError(ErrorCode.STALE_RING, 0, text)
 
 
-def _nobody() -> None:
-    """Nobody wants to know."""
+def _noop() -> None:
+    """Default callback that does nothing."""

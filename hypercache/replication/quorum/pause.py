@@ -73,10 +73,10 @@ class HandoverPause:
         """Hold back new commands on behalf of a node; fire when the pending ones have their replies."""
         self._end(node_id)
         self.requests[node_id] = self._clock.callLater(QUORUM_PAUSE_SECONDS, self._end, node_id)
-        answer: Deferred[QuorumPaused] = Deferred()
+        response: Deferred[QuorumPaused] = Deferred()
         # Not at once: commands that ran earlier in this iteration of the event loop are not counted yet.
-        self._clock.callLater(0, self._poll, answer, self._clock.seconds() + QUORUM_DRAIN_SECONDS)
-        return answer
+        self._clock.callLater(0, self._poll, response, self._clock.seconds() + QUORUM_DRAIN_SECONDS)
+        return response
 
     def resume(self, node_id: int, version: int) -> None:
         """End a node's pause as soon as this node has applied that ring version."""
@@ -89,11 +89,11 @@ class HandoverPause:
         for node_id in [node_id for node_id, version in self._resume_at.items() if version <= self._version()]:
             self._end(node_id)
 
-    def _poll(self, answer: Deferred[QuorumPaused], deadline: float) -> None:
+    def _poll(self, response: Deferred[QuorumPaused], deadline: float) -> None:
         if self._is_drained() or self._clock.seconds() >= deadline:
-            answer.callback(QuorumPaused())
+            response.callback(QuorumPaused())
         else:
-            self._clock.callLater(QUORUM_DRAIN_POLL_SECONDS, self._poll, answer, deadline)
+            self._clock.callLater(QUORUM_DRAIN_POLL_SECONDS, self._poll, response, deadline)
 
     def _end(self, node_id: int) -> None:
         self._resume_at.pop(node_id, None)

@@ -1,8 +1,8 @@
-"""What a node does for the slots of one store of level `quorum` that it is the primary of (docs/internals/quorum.md).
+"""The primary role for the slots of one quorum store (docs/internals/quorum.md).
 
-`hypercache.replication.quorum.model.takeover` and `hypercache.replication.quorum.model.pending_writes` decide; here it is done.
-What is asked of replicas is in
-`comparing`, `taking` and `syncing`.
+This module executes the decisions of `hypercache.replication.quorum.model.takeover` and
+`hypercache.replication.quorum.model.pending_writes`. The exchanges with replicas are in `digest_compare`, `takeover_pull` and
+`replica_sync`.
 """
 
 from __future__ import annotations
@@ -48,21 +48,20 @@ FORGOTTEN: Final = (
 
 
 class QuorumPrimary:
-    """A node's part as a primary.
+    """A node's primary role in one store.
 
     Args:
-        outbox_max: how many keys may wait for one replica.
+        outbox_max: maximum number of queued keys per replica.
 
     Attributes:
-        own_id: this node.
-        store: as given.
-        epoch_groups: the epochs of the slots that this node is the primary of.
-        epochs: the same by slot; not to be changed.
-        pending: which changes wait for a majority, and who waits for them.
-        owned: 1 for each slot that is served here, as far as the slot goes. It is changed in place.
-        unserved: 1 for each slot that this node is the primary of and does not serve. It is changed in place.
-        takeovers: how many slots came to be served.
-        comparing, taking, syncing: what is asked of replicas, and answered to them.
+        own_id: this node's id.
+        epoch_groups: the epochs of this node's primary slots.
+        epochs: the same by slot; read-only.
+        pending: the changes that wait for a majority, and the replies that wait for them.
+        owned: 1 for each slot whose state allows serving. Modified in place.
+        unserved: 1 for each primary slot that is not being served. Modified in place.
+        takeovers: number of slots taken over so far.
+        comparing, taking, syncing: the exchanges with replicas.
     """
 
     def __init__(self, node: QuorumNode, store: Store, levels: SlotViews, *, outbox_max: int) -> None:
@@ -79,41 +78,41 @@ class QuorumPrimary:
         self.syncing = ReplicaSyncer(self)
         self._node = node
         self._levels = levels
-        self._own = LocalAcks(node)
+        self._local_acks = LocalAcks(node)
         self._outbox_max = outbox_max
         self._feeds: dict[int, QuorumFeed] = {}
-        # While all feeds are sent: what one was told of a key, for the others.
-        self._told: dict[bytes, tuple[SentChange, QuorumRecord]] = {}
-        # The epochs that want to hear the time, and when.
-        self._restless: dict[Epoch, float] = {}
+        # Cache of encoded records that the feeds share during one `send`.
+        self._record_cache: dict[bytes, tuple[SentChange, QuorumRecord]] = {}
+        # The epochs that need a `tick`, and when.
+        self._tick_at: dict[Epoch, float] = {}
 
-    # The node, for the parts
+    # Node access for the components
 
     @property
     def view(self) -> int:
-        """The ring version that the node goes by."""
+        """The ring version that the node has applied."""
         return self._node.version
 
     def now(self) -> float:
-        """Return the time, seconds."""
+        """Return the time in seconds."""
         return self._node.seconds()
 
     def is_linked(self, node_id: int) -> bool:
-        """Say whether another node can be reached, in its latest start that is known."""
+        """Return True if the node's latest known boot is reachable."""
         return self._node.is_linked(node_id)
 
     def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
-        """Ask another node something; the sink takes the answer, None where none is to be had. False where it is away."""
+        """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         return self._node.ask(node_id, message, sink)
 
     def schedule_send(self) -> None:
-        """Have what was gathered sent at the end of this turn of the reactor."""
+        """Send the queued messages at the end of this reactor iteration."""
         self._node.schedule_send()
 
     # Epochs
 
     def begin(self, slots: Iterable[int], acting: Acting, *, until: float, former: tuple[int, int] | None) -> None:
-        """Be the primary of slots from now on (`hypercache.replication.quorum.model.takeover.Epoch`)."""
+        """Start taking over slots as their primary (`hypercache.replication.quorum.model.takeover.Epoch`)."""
         by_level: dict[int, list[int]] = {}
         for slot in slots:
             by_level.setdefault(self._levels.level(slot), []).append(slot)
@@ -121,57 +120,57 @@ class QuorumPrimary:
         for level, some in by_level.items():
             epoch = Epoch(self.own_id, acting, level=level, until=until, now=self.now(), former=former)
             self.epoch_groups.begin(epoch, some)
-            self._restless[epoch] = epoch.due
-            self._do(epoch, epoch.start())
+            self._tick_at[epoch] = epoch.due
+            self._execute(epoch, epoch.start())
 
     def go_on(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
-        """Go on as the primary of slots, which share an epoch, under other lists, or in another view."""
-        part = self._part(epoch, slots)
-        self._restless[part] = part.due
-        self._do(part, part.changed(acting))
+        """Remain the primary of slots of one epoch in a new view, possibly with new replica lists."""
+        group = self._split(epoch, slots)
+        self._tick_at[group] = group.due
+        self._execute(group, group.changed(acting))
         self._recount(slots)
 
     def give_up(self, slots: Iterable[int]) -> None:
-        """Be the primary of slots no longer."""
-        gone = set(slots)
-        if not gone:
+        """Step down as the primary of slots."""
+        removed = set(slots)
+        if not removed:
             return
-        for epoch in self.epoch_groups.end(gone):
-            self._restless.pop(epoch, None)
-        for slot in gone:
+        for epoch in self.epoch_groups.end(removed):
+            self._tick_at.pop(epoch, None)
+        for slot in removed:
             self.owned[slot] = self.unserved[slot] = 0
-        self.comparing.forget(gone)
-        self.taking.forget(gone)
-        # Last: who is answered may ask something else at once.
-        for slot in gone:
+        self.comparing.forget(removed)
+        self.taking.forget(removed)
+        # This comes last, because a client that gets its reply may send another command at once.
+        for slot in removed:
             self._fail(self.pending.close(slot))
 
     def heard(self, epoch: Epoch, slots: Collection[int], hear: Hear) -> None:
-        """Take what was heard of slots that share an epoch; where others count by then, some may have waited for that.
+        """Deliver an event to slots of one epoch, and re-evaluate their pending writes if the quorum changes.
 
         Args:
-            epoch: the one that they have.
+            epoch: their current epoch.
             slots: the slots.
-            hear: tells it to the epoch that it is given, and returns what that makes of it.
+            hear: applies the event to the given epoch and returns the effects.
         """
-        part = self._part(epoch, slots)
-        counted = len(part.quorum.level), part.quorum.planned
-        self._do(part, hear(part))
-        if (len(part.quorum.level), part.quorum.planned) != counted:
-            self._restless[part] = part.due
+        group = self._split(epoch, slots)
+        counted = len(group.quorum.level), group.quorum.planned
+        self._execute(group, hear(group))
+        if (len(group.quorum.level), group.quorum.planned) != counted:
+            self._tick_at[group] = group.due
             self._recount(slots)
 
-    def _part(self, epoch: Epoch, slots: Collection[int]) -> Epoch:
-        """Return an epoch that these slots share with no others."""
-        part = self.epoch_groups.part(epoch, slots)
-        if part is not epoch:
-            self.pending.move(slots, part.quorum)
-            if epoch in self._restless:
-                self._restless[part] = self._restless[epoch]
-        return part
+    def _split(self, epoch: Epoch, slots: Collection[int]) -> Epoch:
+        """Return an epoch exclusive to these slots."""
+        group = self.epoch_groups.part(epoch, slots)
+        if group is not epoch:
+            self.pending.move(slots, group.quorum)
+            if epoch in self._tick_at:
+                self._tick_at[group] = self._tick_at[epoch]
+        return group
 
-    def _do(self, epoch: Epoch, effects: Iterable[Effect]) -> None:
-        """Do what an epoch wants to be done, for all its slots."""
+    def _execute(self, epoch: Epoch, effects: Iterable[Effect]) -> None:
+        """Execute an epoch's effects for all its slots."""
         slots = self.epoch_groups.slots_of(epoch)
         for effect in effects:
             if isinstance(effect, Probe):
@@ -182,37 +181,37 @@ class QuorumPrimary:
             elif isinstance(effect, Settle):
                 for slot in slots:
                     self._levels.reach(slot, epoch.acting.epoch)
-                self._own.then([("settled", slot) for slot in slots], partial(self._settled, epoch))
+                self._local_acks.then([("settled", slot) for slot in slots], partial(self._settled, epoch))
                 self.schedule_send()
             elif isinstance(effect, Serve):
                 self.takeovers += len(slots)
                 for slot in slots:
                     self.pending.open(slot, epoch.quorum)
             elif isinstance(effect, Confirm) and effect.node == self.own_id:
-                self._own.then([("confirmed", slot) for slot in slots], partial(self._confirmed, epoch))
+                self._local_acks.then([("confirmed", slot) for slot in slots], partial(self._confirmed, epoch))
                 self.schedule_send()
             elif isinstance(effect, Confirm):
                 self.comparing.confirm(slots, epoch, effect.node)
             else:
-                # `Pause` is seen by `Epoch.serves`, `Ready` by `Epoch.ready`.
+                # `Pause` and `Ready` need no action: they show in `Epoch.serves` and `Epoch.ready`.
                 assert isinstance(effect, Pause) or epoch.ready
         serves = epoch.serves
         if self.owned[next(iter(slots))] != serves:
             for slot in slots:
                 self.owned[slot], self.unserved[slot] = serves, not serves
-        if epoch in self._restless:
-            self._restless[epoch] = epoch.due
+        if epoch in self._tick_at:
+            self._tick_at[epoch] = epoch.due
 
     def _settled(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
-            self.heard(part, slots, lambda each: each.heard(self.own_id, each.acting.epoch))
+        for group, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
+            self.heard(group, slots, lambda each: each.heard(self.own_id, each.acting.epoch))
 
     def _confirmed(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
-        for part, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
-            self.heard(part, slots, lambda each: each.confirmed(self.own_id))
+        for group, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
+            self.heard(group, slots, lambda each: each.confirmed(self.own_id))
 
     def lost(self, node_id: int) -> None:
-        """Note that a node has started anew: what it had acknowledged proves nothing of what it holds."""
+        """Handle a node's restart: its earlier acknowledgements no longer prove what it holds."""
         for epoch, slots in list(self.epoch_groups.items()):
             if node_id in epoch.acting.nodes:
                 self.heard(epoch, slots, lambda each: each.heard(node_id, 0))
@@ -220,8 +219,8 @@ class QuorumPrimary:
         self.syncing.lost(node_id)
 
     def met(self, node_id: int) -> None:
-        """Note that a node can be reached again."""
-        self._restless.update((epoch, epoch.due) for epoch, _ in self.epoch_groups.items() if node_id in epoch.acting.nodes)
+        """Handle a node's reconnection."""
+        self._tick_at.update((epoch, epoch.due) for epoch, _ in self.epoch_groups.items() if node_id in epoch.acting.nodes)
         feed = self._feeds.get(node_id)
         if feed is not None:
             feed.retry_at = 0.0
@@ -232,7 +231,7 @@ class QuorumPrimary:
         return [slot for epoch, slots in self.epoch_groups.items() if node_id in epoch.acting.nodes for slot in slots]
 
     def unready(self, *, lost: bool) -> int:
-        """Return how many slots keep the pending plan from becoming active; ``lost``: what is not served does not count."""
+        """Return how many slots block the pending plan. With ``lost``, unserved slots are not counted."""
         return sum(
             len(slots)
             for epoch, slots in self.epoch_groups.items()
@@ -240,25 +239,25 @@ class QuorumPrimary:
         )
 
     def refusal(self, slot: int) -> str:
-        """Return the error line for a slot that is not served and will not be by itself; empty where it may be soon."""
+        """Return the error for a slot that needs an operator to recover it, or an empty string if it may be served soon."""
         epoch = self.epochs.get(slot)
         forgotten = epoch.forgotten if epoch is not None else 0
         if epoch is None or not forgotten:
             return ""
         return FORGOTTEN.format(count=forgotten, all=len(epoch.acting.active), slot=slot, store=self.store.name)
 
-    # Time
+    # Periodic work
 
     def tick(self, now: float) -> None:
-        """Ask again, send again, and let nobody wait for ever."""
+        """Expire keys, retry requests and time out waiting replies."""
         store = self.store
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
         store.expire_fields(QUORUM_EXPIRE_COUNT)
-        for epoch in [epoch for epoch, due in self._restless.items() if due <= now]:
-            self._do(epoch, epoch.tick(now))
+        for epoch in [epoch for epoch, due in self._tick_at.items() if due <= now]:
+            self._execute(epoch, epoch.tick(now))
             if self._is_quiet(epoch):
-                del self._restless[epoch]
+                del self._tick_at[epoch]
         self.comparing.tick(now)
         self._fail(self.pending.overdue(now))
         for node_id, feed in self._feeds.items():
@@ -267,14 +266,14 @@ class QuorumPrimary:
                 self.comparing.sweep(node_id, self._shared_with(node_id))
 
     def _is_quiet(self, epoch: Epoch) -> bool:
-        """Whether time changes nothing: it serves, the plan is seen to, and who is not in sync is away."""
+        """Return True if the epoch needs no ticks: it serves, is ready for any plan, and all unsynced replicas are offline."""
         if epoch.phase is not Phase.SERVING or (epoch.acting.planned and not epoch.ready):
             return False
         return not any(self.is_linked(node_id) for node_id in epoch.acting.nodes if node_id not in epoch.quorum.level)
 
     def send(self) -> None:
-        """Send what was gathered in this turn of the reactor."""
-        self._own.wait()
+        """Send the messages queued in this reactor iteration."""
+        self._local_acks.wait()
         self.comparing.send()
         self.taking.send()
         now = self.now()
@@ -282,20 +281,20 @@ class QuorumPrimary:
             for feed in self._feeds.values():
                 feed.send(now)
         finally:
-            self._told.clear()
+            self._record_cache.clear()
 
     def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
-        """Return what a key is now, for a feed that is being sent."""
-        found = self._told.get(key)
+        """Return the key's current state for a feed, during `send`."""
+        found = self._record_cache.get(key)
         if found is None:
             record = told(self.store, key)
-            found = self._told[key] = SentChange(slot, key, stamp_in(record), epoch), record
+            found = self._record_cache[key] = SentChange(slot, key, stamp_in(record), epoch), record
         return found
 
     # Changes
 
     def changed(self, keys: Iterable[bytes]) -> None:
-        """Have the others told what has changed here, and wait for a majority."""
+        """Queue local changes for the replicas, and mark them pending until a majority has them."""
         store, epochs = self.store, self.epochs
         for key in keys:
             slot = slot_of(key)
@@ -304,28 +303,28 @@ class QuorumPrimary:
                 continue
             stamp = stamp_of(store, key)
             if not stamp:
-                # It is gone without a trace, which the others could not be told.
+                # The key is gone without a tombstone. Create one, so that the deletion can be replicated.
                 stamp = store.next_stamp()
                 store.apply_delete(key, stamp)
             if epoch.serves:
                 self._write(slot, key, stamp, epoch)
-            self._tell_all(slot, key, epoch)
+            self._enqueue(slot, key, epoch)
         self.schedule_send()
-        # At once: what the disk is about to write has it already.
-        self._own.wait()
+        # Wait now, so that the upcoming disk write covers these changes.
+        self._local_acks.wait()
 
     def _write(self, slot: int, key: bytes, stamp: int, epoch: Epoch) -> None:
-        """Wait until a majority of the replicas holds a change; this node is one of them."""
-        waits = self._own.waits
+        """Mark a change as pending until a majority of the replicas, which may include this node, has it."""
+        waits = self._local_acks.waits
         if done := self.pending.write(slot, key, stamp, held=not waits):
             self._release(done)
         if waits:
-            self._own.then((key,), partial(self._holds, SentChange(slot, key, stamp, epoch)))
+            self._local_acks.then((key,), partial(self._on_durable, SentChange(slot, key, stamp, epoch)))
 
-    def _holds(self, change: SentChange, about: object) -> None:
+    def _on_durable(self, change: SentChange, about: object) -> None:
         self.acknowledged(self.own_id, (change,))
 
-    def _tell_all(self, slot: int, key: bytes, epoch: Epoch) -> None:
+    def _enqueue(self, slot: int, key: bytes, epoch: Epoch) -> None:
         keys = {key: COPIED}
         for node_id in epoch.acting.nodes:
             if node_id != self.own_id:
@@ -335,16 +334,16 @@ class QuorumPrimary:
                 feed.add(slot, keys)
 
     def supersede(self, slot: int, epoch: Epoch, key: bytes, above: int) -> None:
-        """Write what is held here of a key under a stamp that is later than one of another node."""
+        """Rewrite the key's local state with a stamp later than another node's stamp ``above``."""
         store = self.store
         stamp = rewrite(store, key, told(store, key), above)
         if self.pending.is_pending(slot, key):
             self._write(slot, key, stamp, epoch)
-        self._tell_all(slot, key, epoch)
+        self._enqueue(slot, key, epoch)
         self.schedule_send()
 
     def acknowledged(self, node_id: int, changes: Iterable[SentChange]) -> None:
-        """Note that a node holds changes; those of a former epoch count for nothing."""
+        """Record that a node has acknowledged changes. Changes of a former epoch are ignored."""
         pending, is_in = self.pending, self.epoch_groups.is_in
         done: list[object] = []
         for change in changes:
@@ -352,19 +351,19 @@ class QuorumPrimary:
                 break
             if is_in(change.slot, change.epoch):
                 done += pending.acknowledged(change.slot, change.key, node_id, change.stamp)
-        # Last: who is answered may ask something else at once.
+        # This comes last, because a client that gets its reply may send another command at once.
         self._release(done)
 
     def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
-        """Note that a node holds a key under a later stamp: what is held here is written above it."""
+        """Handle a replica that holds the key with a later stamp: rewrite the local state above that stamp."""
         epoch = self.epochs[change.slot]
         if stamp > stamp_of(self.store, change.key) and epoch.phase in SETTLED:
             self.supersede(change.slot, epoch, change.key, stamp)
 
-    # Answers that wait
+    # Waiting replies
 
     def hold(self, keys: Iterable[tuple[int, bytes]], done: Release, deadline: float, *, wrote: bool) -> bool:
-        """Say whether an answer must wait until majorities hold what it tells of; ``done`` is called then."""
+        """Hold a reply until its keys have reached a majority, then call ``done``. Returns False if it need not wait."""
         return self.pending.hold(keys, done, deadline, wrote=wrote)
 
     def _recount(self, slots: Iterable[int]) -> None:

@@ -1,4 +1,4 @@
-"""Records of a store of level `quorum` as they travel between its replicas, and as they are taken."""
+"""Encodes, digests and applies the records that the replicas of a quorum store exchange."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import LevelSlot, QuorumPull
 
 LEVEL_PULL: Final = 0
-"""Kinds of QuorumPull: by a replica; by a primary that takes what is later; by one that takes whatever differs."""
+"""QuorumPull kinds: by a replica; by a primary that wants later records; by a primary that wants all differences."""
 LATER_PULL: Final = 1
 WHOLE_PULL: Final = 2
 
@@ -32,14 +32,14 @@ _U64_MASK: Final = (1 << 64) - 1
 
 def stamp_of(store: Store, key: bytes) -> int:
     """Return the stamp of a record or tombstone; 0 for neither."""
-    # Nothing expires by itself in such a store: the table has the last word.
+    # Keys in a quorum store expire only by a write, so the table is authoritative.
     return store.table.stamp_of(key) or store.tombstone(key)
 
 
 def digest_of(store: Store, slot: int) -> int:
-    """Return a number for all that is held of a slot, deletions too.
+    """Return a digest of a slot's records and tombstones.
 
-    A deletion counts here: who has it must be asked when another replica still holds the record.
+    Tombstones are included, because a replica with a deletion must be consulted if another still holds the record.
     """
     digest = store.slot_digest(slot)
     if store.tombstones:
@@ -51,13 +51,13 @@ def digest_of(store: Store, slot: int) -> int:
 
 
 def digests_of(store: Store, slots: Iterable[int]) -> list[int]:
-    """Return `digest_of` each of some slots; most hold nothing."""
-    shown = store.nonempty_slots().to_bytes(SLOTS)
-    return [digest_of(store, slot) if shown[slot] else 0 for slot in slots]
+    """Return `digest_of` for each slot, skipping the work for the many empty ones."""
+    nonempty = store.nonempty_slots().to_bytes(SLOTS)
+    return [digest_of(store, slot) if nonempty[slot] else 0 for slot in slots]
 
 
 def told(store: Store, key: bytes) -> QuorumRecord:
-    """Return what a store holds of a key."""
+    """Return the key's current state as a record, a tombstone or `NOTHING`."""
     record = store.record(key)
     if record is not None:
         return entry(RECORD, key, record.stamp, record.deadline, record.value)
@@ -66,21 +66,21 @@ def told(store: Store, key: bytes) -> QuorumRecord:
 
 
 def known(store: Store, slots: Iterable[int]) -> list[KnownKey]:
-    """Return what a store holds of some slots, by key and stamp."""
+    """Return the keys and stamps of some slots."""
     return [KnownKey(*halves(stamp_of(store, key)), key) for slot in slots for key in store.slot_keys(slot)]
 
 
 def stamps_of(store: Store, keys: Iterable[bytes]) -> dict[bytes, int]:
-    """Return `stamp_of` each of some keys."""
+    """Return `stamp_of` for each key."""
     return {key: stamp_of(store, key) for key in keys}
 
 
 def answer_pull(
     store: Store, pull: QuorumPull, owed: Callable[[LevelSlot, Mapping[bytes, int]], Iterable[bytes] | None]
 ) -> tuple[list[LevelSlot], tuple[QuorumRecord, ...]]:
-    """Return the slots of a pull that are answered, as many as fit, and their records.
+    """Return as many of a pull's slots as fit in one response, and their records.
 
-    ``owed`` is given a slot with the stamps that the asker holds in it. It returns the keys to be sent; None leaves the slot out.
+    ``owed`` is called with a slot and the requester's stamps in it. It returns the keys to send, or None to skip the slot.
     """
     theirs: dict[int, dict[bytes, int]] = {}
     for each in pull.records:
@@ -88,13 +88,13 @@ def answer_pull(
     slots: list[LevelSlot] = []
     records: list[QuorumRecord] = []
     size = 0
-    for asked in pull.slots:
+    for requested in pull.slots:
         if size > QUORUM_PULL_BYTES:
             break
-        keys = owed(asked, theirs.get(asked.slot, {}))
+        keys = owed(requested, theirs.get(requested.slot, {}))
         if keys is None:
             continue
-        slots.append(asked)
+        slots.append(requested)
         for key in keys:
             records.append(told(store, key))
             size += len(key) + len(records[-1].value) + RECORD_BYTES
@@ -102,7 +102,7 @@ def answer_pull(
 
 
 def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | None:
-    """Return what makes the record of a key of the one under another stamp; None where that is not known, or not much shorter."""
+    """Return a delta from the stamp ``follows`` to the current record, or None if it is unknown or not much smaller."""
     record = store.record(key)
     commands = store.operation_log.since(key, follows, record.stamp) if record is not None else None
     if record is None or commands is None:
@@ -114,14 +114,14 @@ def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | N
 
 
 def amend(store: Store, record: QuorumRecord, replay: Replay | None) -> None:
-    """Take what `logged_operation` has returned, where the record before is held; else nothing changes."""
+    """Apply a delta from `logged_operation` if the local record is its base. Otherwise nothing changes."""
     follows, commands = int.from_bytes(record.value[:_STAMP_BYTES], "big"), record.value[_STAMP_BYTES:]
     if replay is not None:
         store.apply_commands(record.key, commands, record.deadline, stamp_in(record), follows, replay)
 
 
 def take(store: Store, record: QuorumRecord) -> None:
-    """Take a record or a tombstone of another node, unless what is held is as late."""
+    """Apply a remote record or tombstone if it is newer than the local state."""
     value = value_in(record)
     if value is not None:
         store.apply_put(record.key, value, record.deadline, stamp_in(record))
@@ -130,7 +130,7 @@ def take(store: Store, record: QuorumRecord) -> None:
 
 
 def rewrite(store: Store, key: bytes, record: QuorumRecord, above: int) -> int:
-    """Put a record, or a deletion, under a new stamp of this node that is later than another one; return that stamp."""
+    """Store a record or deletion with a new local stamp later than ``above``, and return that stamp."""
     store.observe(above)
     stamp, value = store.next_stamp(), value_in(record)
     if value is not None:

@@ -1,4 +1,4 @@
-"""What a node does as a replica of the slots of one store of level `quorum` (docs/internals/quorum.md)."""
+"""The replica role for the slots of one quorum store (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 
@@ -54,20 +54,20 @@ if TYPE_CHECKING:
 
 _SKEW_MAX_MS = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 _SLACK_SHARE = 8
-"""Of the bounds of memory, so much more is taken of primaries."""
+"""A replica accepts writes from primaries up to 1/N above its memory limits."""
 
 
 class QuorumReplica:
-    """A node's part as a replica: it holds what primaries write, tells its synced epochs, and pulls what it lacks.
+    """A node's replica role: it applies the primaries' writes, reports its synced epochs and pulls missing records.
 
-    Who asks goes by the same ring version as this node does: `hypercache.replication.quorum.manager` sees to that.
+    `hypercache.replication.quorum.manager` ensures that each request has the same ring version as this node.
 
     Attributes:
-        skewed: changes that were refused since their stamps are too far ahead.
-        caught_up: 1 for each slot that this start was found to hold as a primary does: what it brought along may lack what others
-            have acknowledged since.
-        in_takeover: 1 for each slot whose primary was still taking it over when it last compared.
-        takeover_seen_at: when a slot was last added to these, in seconds.
+        skewed: number of writes refused because their stamps were too far ahead.
+        caught_up: 1 for each slot that has matched its primary since this boot. Data recovered from disk may lack writes that other
+            replicas acknowledged since.
+        in_takeover: 1 for each slot whose primary was still taking it over at the last comparison.
+        takeover_seen_at: when a slot was last added to `in_takeover`, in seconds.
     """
 
     def __init__(self, node: QuorumNode, keyspace: Keyspace, store: Store, levels: SlotViews) -> None:
@@ -79,11 +79,11 @@ class QuorumReplica:
         self._keyspace = keyspace
         self._store = store
         self._levels = levels
-        # The slots that each primary is to be asked for.
+        # The slots to pull from each primary.
         self._pulls: defaultdict[int, Pulls[int]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
 
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
-        """Say the synced epochs of slots, and whether they hold the same as the primary's."""
+        """Report the synced epochs of slots, and whether their digests equal the primary's."""
         levels, caught_up = self._levels, self.caught_up
         in_takeover = self.in_takeover
         lacking: list[int] = []
@@ -114,25 +114,25 @@ class QuorumReplica:
         return QuorumCompared(tuple([HeldSlots(level, equal, slots_as_bytes(slots)) for (level, equal), slots in held.items()]))
 
     def write(self, node_id: int, message: QuorumWrite) -> QuorumWritten:
-        """Hold what the primary has written; say what is held under a later stamp, or is to be sent whole."""
+        """Apply a primary's writes. The response lists keys that have a later stamp here or need the full value."""
         store, keyspace = self._store, self._keyspace
-        bounded = bool(keyspace.maxmemory or store.maxmemory)
+        limited = bool(keyspace.maxmemory or store.maxmemory)
         ahead = []
-        # What one command has changed is taken whole, or not at all.
+        # A command's changes are applied completely or not at all.
         if is_too_far_ahead(latest_stamp_in(message.records), store.now_ms, _SKEW_MAX_MS):
             self.skewed += 1
             return QuorumWritten(Status.RETRY_LATER, ())
         if (
-            bounded
+            limited
             and any(record.kind != TOMBSTONE for record in message.records)
             and not (keyspace.make_room(store) or self._has_slack())
         ):
             return QuorumWritten(Status.RETRY_LATER, ())
         records = message.records
-        first = 0 if bounded else apply_newer_records(store, records, store.now_ms + _SKEW_MAX_MS)
-        for place, record in enumerate(records[first:], first):
+        first = 0 if limited else apply_newer_records(store, records, store.now_ms + _SKEW_MAX_MS)
+        for index, record in enumerate(records[first:], first):
             stamp = stamp_in(record)
-            if bounded and record.kind != TOMBSTONE:
+            if limited and record.kind != TOMBSTONE:
                 keyspace.make_room(store)
             if record.kind == AMENDED:
                 amend(store, record, self._node.replay)
@@ -140,25 +140,25 @@ class QuorumReplica:
                 take(store, record)
             held = stamp_of(store, record.key)
             if held > stamp or (record.kind == AMENDED and held != stamp):
-                ahead.append(LaterRecord(place, *halves(held)))
+                ahead.append(LaterRecord(index, *halves(held)))
         return QuorumWritten(Status.SUCCESS, tuple(ahead))
 
     def _has_slack(self) -> bool:
-        """Say whether little more is held than memory allows: so that a primary refuses writes before replicas hold them up."""
+        """Return True if memory use is within the slack, which makes a primary refuse writes before replicas stall them."""
         return all(
-            not whose.maxmemory or whose.used_bytes() <= whose.maxmemory + whose.maxmemory // _SLACK_SHARE
-            for whose in (self._store, self._keyspace)
+            not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _SLACK_SHARE
+            for owner in (self._store, self._keyspace)
         )
 
     def copy(self, message: QuorumPull) -> QuorumRecords:
-        """Give a primary that takes over what is held of slots whose synced epoch is as it says."""
+        """Serve a pull by a primary that is taking over, for the slots whose synced epoch matches the request."""
         store = self._store
 
-        def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
-            if self._levels.level(asked.slot) != asked.level:
+        def owed(requested: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+            if self._levels.level(requested.slot) != requested.level:
                 return None
-            # Of what the other alone knows this one may have forgotten the deletion itself, and still know that there was one.
-            ours = stamps_of(store, (*store.slot_keys(asked.slot), *theirs))
+            # Include keys known only to the requester: the tombstone may be gone here while the slot's floor still covers it.
+            ours = stamps_of(store, (*store.slot_keys(requested.slot), *theirs))
             return later(ours, theirs) + (later(theirs, ours) if message.kind == WHOLE_PULL else [])
 
         slots, records = answer_pull(store, message, owed)
@@ -167,47 +167,47 @@ class QuorumReplica:
     # Pulling
 
     def resume(self) -> None:
-        """Ask again for what could not be had: another version of the ring is in force, or a link is back."""
+        """Retry failed pulls after a ring change or a reconnection."""
         for node_id, pulls in self._pulls.items():
             if pulls and self._node.is_linked(node_id):
                 self._node.call_later(self._pull, node_id)
 
     def _pull(self, node_id: int) -> None:
-        """Ask a primary for what is lacking, a few slots at a time."""
+        """Pull missing records from a primary, a few slots at a time."""
         pulls = self._pulls[node_id]
         while pulls.is_due:
             _, slots = pulls.begin(QUORUM_PULL_SLOTS_COUNT, QUORUM_PULL_KEYS_COUNT, self._store.count_in_slot)
             view = self._node.version
-            asked = tuple([LevelSlot(slot, 0) for slot in slots])
-            message = QuorumPull(view, LEVEL_PULL, self._store.name, asked, tuple(known(self._store, slots)))
+            requested = tuple([LevelSlot(slot, 0) for slot in slots])
+            message = QuorumPull(view, LEVEL_PULL, self._store.name, requested, tuple(known(self._store, slots)))
             if not self._node.ask(node_id, message, partial(self._pulled, node_id, view, slots)):
                 pulls.end()
-                # A primary does not ask again of a replica that is in sync with its epoch.
+                # Requeue: a primary does not probe a replica again that is in sync with its epoch.
                 pulls.add(LEVEL_PULL, slots)
                 return
 
-    def _pulled(self, node_id: int, view: int, asked: list[int], answer: Message | None) -> None:
-        """Take what the primary has; all of it is here then."""
+    def _pulled(self, node_id: int, view: int, requested: list[int], response: Message | None) -> None:
+        """Apply the primary's response, which completes the slots that it covers."""
         pulls = self._pulls[node_id]
         pulls.end()
-        if not isinstance(answer, QuorumRecords) or view != self._node.version:
-            # Of two nodes one was ahead. Nobody else would ask for this: the primary counts who is in sync with its epoch.
-            pulls.add(LEVEL_PULL, asked)
+        if not isinstance(response, QuorumRecords) or view != self._node.version:
+            # The ring versions differed. Requeue, because the primary will not probe a replica that is in sync with its epoch.
+            pulls.add(LEVEL_PULL, requested)
             if view == self._node.version:
                 return
         else:
-            for record in answer.records:
+            for record in response.records:
                 take(self._store, record)
-            for each in answer.slots:
+            for each in response.slots:
                 self._levels.reach(each.slot, each.level)
                 self.caught_up[each.slot] = 1
-            if answer.slots:
-                self._tell_in_sync(node_id, QuorumLevel(view, answer.number, self._store.name))
-                pulls.add(LEVEL_PULL, set(asked).difference([each.slot for each in answer.slots]))
+            if response.slots:
+                self._report_in_sync(node_id, QuorumLevel(view, response.number, self._store.name))
+                pulls.add(LEVEL_PULL, set(requested).difference([each.slot for each in response.slots]))
         self._pull(node_id)
 
-    def _tell_in_sync(self, node_id: int, message: QuorumLevel) -> None:
-        """Tell a primary that all is held, once the disk has it; it asks again where that cannot be."""
+    def _report_in_sync(self, node_id: int, message: QuorumLevel) -> None:
+        """Report to the primary that the pulled data is durable. If the disk is full, the primary probes again."""
 
         def done(durable: bool) -> None:
             if durable:

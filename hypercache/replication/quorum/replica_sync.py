@@ -21,27 +21,27 @@ if TYPE_CHECKING:
 
 
 class ReplicaSyncer:
-    """The answers of a primary to replicas that pull, until they hold them."""
+    """Serves replicas' pulls and tracks each response until the replica confirms it."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
-        # What a node must hold once it has taken an answer: by the answer's number.
+        # By response number: what the replica will have once it has applied the response.
         self._rounds: OrderedDict[int, tuple[int, dict[int, Epoch], list[SentChange], frozenset[int]]] = OrderedDict()
         self._number = 0
 
     def lost(self, node_id: int) -> None:
-        """Forget what a node was sent that has started anew."""
+        """Drop the tracked responses of a node that has restarted."""
         self._rounds = OrderedDict((number, owed) for number, owed in self._rounds.items() if owed[0] != node_id)
 
     def answer(self, node_id: int, message: QuorumPull) -> QuorumRecords:
-        """Send a replica what it lacks, and write above what it holds that is not known here."""
+        """Send a replica the records it lacks, and supersede the ones it has that are unknown here."""
         primary = self._primary
         store = primary.store
         pending: list[SentChange] = []
         epochs: dict[int, Epoch] = {}
 
-        def owed(asked: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
-            slot = asked.slot
+        def owed(requested: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+            slot = requested.slot
             epoch = primary.epochs.get(slot)
             if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 return None
@@ -60,12 +60,12 @@ class ReplicaSyncer:
         confirming = frozenset(slot for slot in epochs if primary.comparing.is_confirming(slot, node_id))
         self._rounds[self._number] = node_id, epochs, pending, confirming
         if len(self._rounds) > SLOTS:
-            # Answers that were lost; whoever got none asks again.
+            # Drop responses that were presumably lost. A replica that got none pulls again.
             self._rounds.popitem(last=False)
         return QuorumRecords(self._number, tuple(slots), records)
 
     def synced(self, node_id: int, message: QuorumLevel) -> None:
-        """Take note that a replica holds all of an answer."""
+        """Handle a replica's confirmation that it has applied a response."""
         owed = self._rounds.pop(message.number, None)
         if owed is None or owed[0] != node_id:
             return

@@ -1,4 +1,4 @@
-"""Slots, and what is said of each, as columns of numbers: thousands of slots are compared at once."""
+"""Packs slots and digests as arrays of numbers, because thousands of slots are compared per message."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def slots_as_bytes(slots: Sequence[int]) -> bytes:
 
 
 def slots_of_bytes(data: bytes) -> tuple[int, ...]:
-    """Return what `slots_as_bytes` was given."""
+    """Decode the result of `slots_as_bytes`."""
     return unpack_from(f">{len(data) // SLOT_BYTES}H", data)
 
 
@@ -28,5 +28,5 @@ def digests_as_bytes(digests: Sequence[int]) -> bytes:
 
 
 def digests_of_bytes(data: bytes) -> tuple[int, ...]:
-    """Return what `digests_as_bytes` was given."""
+    """Decode the result of `digests_as_bytes`."""
     return unpack_from(f">{len(data) // DIGEST_BYTES}Q", data)

@@ -1,4 +1,4 @@
-"""One store of level `quorum` at one node: who acts for its slots, as the committed ring has it (consistency.md, rule 2)."""
+"""One quorum store on one node: derives the node's role for each slot from the committed ring (consistency.md, rule 2)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _ALL: Final = flags_of(range(SLOTS))
 
 
 class _Lists:
-    """The nodes that hold each slot, and those that are about to where they are others."""
+    """The active replicas of each slot, and the planned ones if they differ."""
 
     def __init__(self, view: View, count: int) -> None:
         self._view = view
@@ -33,7 +33,7 @@ class _Lists:
         self._found: dict[tuple[Replicas, Replicas], tuple[Replicas, Replicas]] = {}
 
     def of(self, slot: int) -> tuple[Replicas, Replicas]:
-        """Return those of a slot."""
+        """Return a slot's (active, planned) replicas."""
         pair = self._view.holders(slot, self._count), self._view.newcomers(slot, self._count)
         found = self._found.get(pair)
         if found is None:
@@ -43,22 +43,21 @@ class _Lists:
 
 
 class QuorumStore:
-    """A node's part in a store.
+    """A node's primary and replica roles in one store.
 
-    An epoch is named by the ring version with which its primary began it. Each version gives a slot one primary at most, so no two
-    epochs of a slot have one name; and a later primary's is greater.
+    An epoch is identified by the ring version in which its primary took over. Each version gives a slot at most one primary, so the
+    epochs of a slot are unique and increasing.
 
     Args:
-        created: the entry that made it.
-        accepted: the entry with which an operator last took what was left of it for all of it; 0 for none.
-        replicas: how many nodes hold a slot.
-        lease: how long a lease runs, seconds.
-        outbox_max: how many keys may wait for one replica.
+        created: the index of the entry that created the store.
+        accepted: the index of the entry with which an operator last accepted data loss; 0 for none.
+        replicas: number of nodes that hold each slot.
+        lease: the lease duration in seconds.
+        outbox_max: maximum number of queued keys per replica.
 
     Attributes:
-        store, created, replicas, accepted: as given.
         levels: the synced epochs of this node's records.
-        primary, replica: what it does as one.
+        primary, replica: the two roles.
     """
 
     def __init__(
@@ -83,17 +82,17 @@ class QuorumStore:
         self._node = node
         self._lease = lease
         self._view: View | None = None
-        # The version with which each slot's primary came to be that, as far as this node has seen.
+        # The ring version in which each slot's primary took over, as far as this node has seen.
         self._since = array("Q", bytes(8 * SLOTS))
 
     def mark_created(self, view: View) -> None:
-        """Take note that the store was made just now: nothing can be lacking of what this node holds of it."""
+        """Mark this node's slots as in sync, because the store was just created and nothing can be missing."""
         for slot in slots_in(view.has(self.replicas)):
             self.levels.reach(slot, view.version)
             self.replica.caught_up[slot] = 1
 
     def accept_loss(self, view: View, accepted: int, *, registered: bool) -> None:
-        """Take what is left for all there is: what proves nothing is in sync with an epoch before any other."""
+        """Accept the remaining data as complete: slots without a synced epoch get one that precedes all real epochs."""
         self.accepted = accepted
         if not registered:
             return
@@ -113,25 +112,25 @@ class QuorumStore:
         made: bool,
         unsettled: frozenset[int] = frozenset(),
     ) -> None:
-        """Act by another state of the ring.
+        """Adopt a new committed ring.
 
         Args:
-            view: that.
-            registered: whether this start of the node is known to all: before that it is nobody's primary.
-            first: whether it was not in the version before.
-            seen: whether this is the version that follows the one before; else who was primary in between is not known.
-            restarted: the nodes that have started again since the version before.
-            made: whether the store was made with this version.
-            unsettled: where it only begins anew: the slots that this node was taking over, and may have to wait for.
+            view: the new ring.
+            registered: whether this boot is committed in the cluster state. It cannot be a primary before that.
+            first: whether it was not yet registered in the previous version.
+            seen: whether this version directly follows the previous one. Otherwise the primaries in between are unknown.
+            restarted: the nodes that have restarted since the previous version.
+            made: whether the store was created in this version.
+            unsettled: for a recreated store, the slots that this node was still taking over and may need a lease wait for.
         """
         count, version = self.replicas, view.version
         before, self._view = self._view, view
         if registered:
-            # What a start finds has the synced epochs that it had, whatever has changed meanwhile: nothing was asked of this node.
+            # Recovered data keeps its synced epochs despite ring changes in between, since this node took no part in them.
             if first:
-                self._forget_levels(view, planned=False)
+                self._discard_epochs(view, planned=False)
             elif seen:
-                self._forget_levels(view, planned=True)
+                self._discard_epochs(view, planned=True)
             else:
                 self.levels.clear()
         former_since: array[int] | None = None
@@ -145,11 +144,11 @@ class QuorumStore:
                 self._since[slot] = version
         primary = self.primary
         mine = int.from_bytes(view.owned_by(count)) if registered else 0
-        # What is neither served nor unserved here has no epoch.
+        # A slot has an epoch exactly if it is marked as served or unserved.
         had = int.from_bytes(primary.owned) | int.from_bytes(primary.unserved)
         stays = had & mine & ~changed
         primary.give_up(slots_in(had & ~stays))
-        self._go_on(before, view)
+        self._continue_epochs(before, view)
         now = self._node.seconds()
         leases_end = successor_wait(now, self._lease)
         begun: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}
@@ -165,8 +164,8 @@ class QuorumStore:
             primary.begin(slots, acting, until=until, former=former)
         self.replica.resume()
 
-    def _go_on(self, before: View | None, view: View) -> None:
-        """Have the slots that stay this node's go on in another view, and under its lists."""
+    def _continue_epochs(self, before: View | None, view: View) -> None:
+        """Move the slots that this node keeps as primary to the new view and its replica lists."""
         primary, count = self.primary, self.replicas
         same_lists = before is not None and before.table is view.table and before.pending is view.pending
         lists = _Lists(view, count)
@@ -181,38 +180,38 @@ class QuorumStore:
             for (active, planned), some in sorted_slots.items():
                 primary.go_on(epoch, some, Acting(view.version, acting.epoch, view.own_id, active, planned))
 
-    def _forget_levels(self, view: View, *, planned: bool) -> None:
-        """Take note that nothing can be proved of slots that this node holds no more.
+    def _discard_epochs(self, view: View, *, planned: bool) -> None:
+        """Clear the synced epochs of slots that this node no longer holds.
 
-        With ``planned`` those count that it is about to hold.
+        With ``planned``, the slots that it is about to hold count as held.
         """
         held = view.held_by(self.replicas) if planned else view.has(self.replicas)
         for slot in slots_in(int.from_bytes(self.levels.proven) & ~held):
             self.levels.discard(slot)
 
-    # Figures
+    # Status
 
     def lacking(self, view: View) -> int:
-        """Return how many slots this node holds, and another that lives serves, of which it was not found to hold everything."""
+        """Return the number of this node's slots that another live node serves and that have not caught up yet."""
         count = self.replicas
         full = int.from_bytes(self.replica.caught_up) & int.from_bytes(self.levels.proven)
         if self._node.seconds() - self.replica.takeover_seen_at > QUORUM_STUCK_LEASES_COUNT * self._lease:
-            # The primary finds no majority, and so has nothing to send. That must not keep this node from serving other stores.
+            # The primary has no majority and so nothing to send. That must not keep this node from serving other stores.
             full |= int.from_bytes(self.replica.in_takeover)
         return (view.has(count) & ~full & view.served_by(view.live - {view.own_id}, count)).bit_count()
 
     def unready(self, view: View, plan: int) -> int:
-        """Return how many slots keep the pending plan from becoming active: those of this node, and those that nobody serves.
+        """Return how many slots block the pending plan, counting this node's slots and those without a primary.
 
         Args:
             view: the ring.
-            plan: the entry that began the plan. Where a loss was accepted since, what is not served does not count.
+            plan: the index of the entry that began the plan. If a loss was accepted since, unserved slots are not counted.
         """
         lost = self.accepted > plan
         return self.primary.unready(lost=lost) + (0 if lost else view.served_by((NOBODY,), self.replicas).bit_count())
 
     def figures(self) -> dict[str, Any]:
-        """Return what is told of it."""
+        """Return the store's statistics."""
         primary = self.primary
         return {
             "slots": len(primary.epochs),

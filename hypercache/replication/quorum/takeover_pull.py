@@ -1,4 +1,4 @@
-"""What a primary takes from replicas that hold what it lacks, before it serves (docs/internals/quorum.md)."""
+"""Pulls the records that a new primary lacks from its replicas before it serves (docs/internals/quorum.md)."""
 
 from __future__ import annotations
 
@@ -26,79 +26,81 @@ if TYPE_CHECKING:
 
 
 class _Rewritten(msgspec.Struct):
-    """Keys of a slot that were written anew as a replica has them, with the stamps that they have there.
+    """Keys of a slot that were rewritten to a replica's state, with their original stamps on that replica.
 
-    The next replica may have a later change of the same epoch, which is yet earlier than the new stamp.
+    The next replica may have a later change from the same epoch whose stamp is still below the rewritten one.
     """
 
-    level: int  # the replica's
+    level: int  # the replica's synced epoch
     stamps: dict[bytes, int]
 
 
 class TakeoverPuller:
-    """The slots that a primary is taking from others."""
+    """The slots that a primary is pulling during takeover."""
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
         self._takes: dict[int, Take] = {}
-        # By node: what it is still to be asked for.
+        # The slots still to request from each node.
         self._pulls: defaultdict[int, Pulls[Take]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
         self._rewritten: dict[int, _Rewritten] = {}
 
     def add(self, slots: Iterable[int], effect: Take) -> None:
-        """Take slots from a replica (`hypercache.replication.quorum.model.takeover.Take`)."""
+        """Queue slots to pull from a replica (`hypercache.replication.quorum.model.takeover.Take`)."""
         takes = dict.fromkeys(slots, effect)
         self._takes.update(takes)
         self._pulls[effect.node].add(effect, takes)
 
     def forget(self, slots: Iterable[int]) -> None:
-        """Take slots from nobody any more."""
-        gone = set(slots)
-        for slot in gone.intersection(self._rewritten):
+        """Cancel the pulls of these slots."""
+        removed = set(slots)
+        for slot in removed.intersection(self._rewritten):
             del self._rewritten[slot]
-        for slot in gone.intersection(self._takes):
+        for slot in removed.intersection(self._takes):
             del self._takes[slot]
         for pulls in self._pulls.values():
-            pulls.discard(gone)
+            pulls.discard(removed)
 
     def send(self) -> None:
-        """Ask for what is to be asked for now."""
+        """Send the pulls that are due."""
         for node_id, pulls in list(self._pulls.items()):
             while pulls.is_due:
-                self._ask(node_id, pulls)
+                self._request(node_id, pulls)
 
-    def _ask(self, node_id: int, pulls: Pulls[Take]) -> None:
-        """Ask a replica for slots that are taken in the same way."""
+    def _request(self, node_id: int, pulls: Pulls[Take]) -> None:
+        """Request a batch of slots that have the same `Take` effect."""
         primary = self._primary
         effect, due = pulls.begin(QUORUM_PULL_SLOTS_COUNT)
-        # An epoch may have chosen another replica since, or another way.
-        asked = {slot: self._takes[slot] for slot in due if self._takes.get(slot) == effect}
-        if not asked:
+        # An epoch may have chosen another replica or pull kind since.
+        requested = {slot: self._takes[slot] for slot in due if self._takes.get(slot) == effect}
+        if not requested:
             pulls.end()
             return
-        slots = tuple([LevelSlot(slot, effect.level) for slot in asked])
+        slots = tuple([LevelSlot(slot, effect.level) for slot in requested])
         message = QuorumPull(
-            primary.view, WHOLE_PULL if effect.whole else LATER_PULL, primary.store.name, slots, self._known(asked)
+            primary.view, WHOLE_PULL if effect.whole else LATER_PULL, primary.store.name, slots, self._known(requested)
         )
-        epochs = {slot: primary.epochs[slot] for slot in asked}
-        if not primary.ask(node_id, message, partial(self._taken, effect, primary.view, asked, epochs)):
+        epochs = {slot: primary.epochs[slot] for slot in requested}
+        if not primary.ask(node_id, message, partial(self._on_response, effect, primary.view, requested, epochs)):
             pulls.end()
-            # The epochs ask others when they have waited for long enough.
+            # The epochs try other replicas after their timeout.
             pulls.clear()
 
-    def _taken(self, effect: Take, view: int, asked: dict[int, Take], epochs: dict[int, Epoch], answer: Message | None) -> None:
+    def _on_response(
+        self, effect: Take, view: int, requested: dict[int, Take], epochs: dict[int, Epoch], response: Message | None
+    ) -> None:
         primary, node_id = self._primary, effect.node
         self._pulls[node_id].end()
-        if isinstance(answer, QuorumRecords) and view == primary.view:
+        if isinstance(response, QuorumRecords) and view == primary.view:
             current = {
                 each.slot
-                for each in answer.slots
-                if each.slot in asked
+                for each in response.slots
+                if each.slot in requested
                 and primary.epoch_groups.is_in(each.slot, epochs[each.slot])
-                and self._takes.get(each.slot) is asked[each.slot]
+                and self._takes.get(each.slot) is requested[each.slot]
                 and primary.epochs[each.slot].phase is Phase.TAKING
             }
-            for record in answer.records:
+            for record in response.records:
                 slot = slot_of(record.key)
                 if slot in current:
                     self._adopt(record, slot, effect)
@@ -107,30 +109,30 @@ class TakeoverPuller:
             for slot in current.intersection(self._rewritten):
                 if slot not in primary.epochs or primary.epochs[slot].phase is not Phase.TAKING:
                     del self._rewritten[slot]
-            answered = {each.slot for each in answer.slots}
+            answered = {each.slot for each in response.slots}
             if answered:
-                self._pulls[node_id].add(effect, [slot for slot in asked if slot not in answered and slot in primary.epochs])
+                self._pulls[node_id].add(effect, [slot for slot in requested if slot not in answered and slot in primary.epochs])
         primary.schedule_send()
 
-    def _stamps_there(self, slot: int, effect: Take) -> dict[bytes, int]:
-        """Return the stamps that count in the place of those held, when a slot is taken from a replica."""
+    def _original_stamps(self, slot: int, effect: Take) -> dict[bytes, int]:
+        """Return the original stamps of rewritten keys, which replace the local stamps when comparing with a replica."""
         found = self._rewritten.get(slot)
         return found.stamps if found is not None and found.level == effect.level else {}
 
-    def _known(self, asked: dict[int, Take]) -> tuple[KnownKey, ...]:
-        """Return what a replica is told of what is held here."""
-        held = known(self._primary.store, asked)
-        there = {key: stamp for slot, effect in asked.items() for key, stamp in self._stamps_there(slot, effect).items()}
-        return tuple([KnownKey(*halves(there[each.key]), each.key) if each.key in there else each for each in held])
+    def _known(self, requested: dict[int, Take]) -> tuple[KnownKey, ...]:
+        """Return the local keys and stamps to send with a pull."""
+        held = known(self._primary.store, requested)
+        original = {key: stamp for slot, effect in requested.items() for key, stamp in self._original_stamps(slot, effect).items()}
+        return tuple([KnownKey(*halves(original[each.key]), each.key) if each.key in original else each for each in held])
 
     def _adopt(self, record: QuorumRecord, slot: int, effect: Take) -> None:
-        """Take a record of a replica if it is the later one, or if what is held here yields to that replica's."""
+        """Apply a replica's record if it is later, or if the replica's data takes precedence over the local data."""
         store, key, stamp = self._primary.store, record.key, stamp_in(record)
-        held, there = stamp_of(store, key), self._stamps_there(slot, effect)
+        held, original = stamp_of(store, key), self._original_stamps(slot, effect)
         if stamp > held:
             take(store, record)
-            there.pop(key, None)
-        elif stamp < held and (effect.whole or stamp > there.get(key, held)):
+            original.pop(key, None)
+        elif stamp < held and (effect.whole or stamp > original.get(key, held)):
             rewrite(store, key, record, held)
-            there[key] = stamp
-            self._rewritten[slot] = _Rewritten(effect.level, there)
+            original[key] = stamp
+            self._rewritten[slot] = _Rewritten(effect.level, original)

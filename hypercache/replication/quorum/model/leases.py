@@ -1,6 +1,6 @@
-"""Leases of nodes: who may answer reads, and for how long (consistency.md, rule 4; docs/internals/quorum.md).
+"""Lease rules: which node may serve reads, and for how long (consistency.md, rule 4; docs/internals/quorum.md).
 
-Times are seconds: the holder's of its CLOCK_BOOTTIME, the leader's of any clock that does not go back.
+Times are in seconds. The holder uses CLOCK_BOOTTIME; the leader may use any monotonic clock.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import msgspec
 from hypercache.limits import LEASE_GRANTS_WAITING_MAX_COUNT, LEASE_SECONDS
 
 MARGIN: Final = 1.1
-"""How much longer than a lease its successor waits: clocks may differ by this much in their rates."""
+"""A new primary waits this multiple of the lease duration, to allow for different clock rates."""
 
 
 class Lease:
-    """The holder's side. A lease runs from the moment of the asking, whenever the answer comes.
+    """The holder's view of its lease. A lease starts when it is requested, however late the response arrives.
 
-    ``seconds`` is the longest lease that is believed.
+    ``seconds`` is the longest grant that the holder accepts.
     """
 
     __slots__ = ("_seconds", "until")
@@ -27,37 +27,37 @@ class Lease:
         self._seconds = seconds
         self.until = 0.0
 
-    def granted(self, asked: float, seconds: float) -> None:
-        """Note a grant. It runs for ``seconds`` from when the request that it answers was sent."""
-        self.until = max(self.until, asked + min(seconds, self._seconds))
+    def granted(self, requested_at: float, seconds: float) -> None:
+        """Record a grant. It lasts ``seconds`` from the time its request was sent."""
+        self.until = max(self.until, requested_at + min(seconds, self._seconds))
 
     def is_valid(self, now: float) -> bool:
-        """Say whether it runs. A read asks after it has taken the value: the node may have slept in between."""
+        """Return True if the lease is valid. A read checks this after fetching the value, since the node may have been paused."""
         return now < self.until
 
 
 def successor_wait(applied: float, seconds: float = LEASE_SECONDS) -> float:
-    """Return when the leases of those who did not apply a change have surely ended.
+    """Return the time by which the leases of all nodes that did not apply a change have ended.
 
-    ``applied`` is when this node applied it; a lease runs for ``seconds``.
+    ``applied`` is when this node applied the change. ``seconds`` is the lease duration.
     """
     return applied + MARGIN * seconds
 
 
 class LeaseRound(msgspec.Struct, frozen=True):
-    """Requests that one round of the leader answers: each (node id, boot, what it had applied, the number of the exchange)."""
+    """The requests answered by one ReadIndex round, each as (node id, boot, applied index, request number)."""
 
     number: int
     requests: tuple[tuple[int, int, int, int], ...]
 
 
 class LeaseGrant(msgspec.Struct, frozen=True):
-    """An answer to a request.
+    """The response to a lease request.
 
     Attributes:
-        node_id: who asked.
-        exchange: the number of its request.
-        seconds: how long the lease runs; 0 where it is refused.
+        node_id: the requesting node.
+        exchange: its request number.
+        seconds: the lease duration; 0 if refused.
     """
 
     node_id: int
@@ -66,10 +66,10 @@ class LeaseGrant(msgspec.Struct, frozen=True):
 
 
 class Grants:
-    """The leader's side: no grant without a round of reads that began after the request.
+    """The leader's side. Every grant requires a ReadIndex round that began after the request.
 
-    A leader that was replaced does not know: its round does not succeed. One that is still leader has in its log all that was
-    committed before the round began, and grants to nobody who has not applied every change of a view that it has there.
+    A deposed leader may not know that it was replaced, but its round fails. A current leader's log contains everything committed
+    before the round began, and it grants leases only to nodes that have applied every view change in that log.
     """
 
     def __init__(self, seconds: float = LEASE_SECONDS) -> None:
@@ -78,13 +78,13 @@ class Grants:
         self._rounds = 0
 
     def ask(self, node_id: int, boot: int, applied: int, exchange: int) -> bool:
-        """Take a request; the next round answers it. False where too many wait.
+        """Queue a request for the next round. Returns False if the queue is full.
 
         Args:
-            node_id: who asks.
-            boot: its start.
-            applied: the last entry that it has applied.
-            exchange: the number of its request.
+            node_id: the requesting node.
+            boot: its boot number.
+            applied: the index of its last applied entry.
+            exchange: its request number.
         """
         if len(self._waiting) >= LEASE_GRANTS_WAITING_MAX_COUNT:
             return False
@@ -92,7 +92,7 @@ class Grants:
         return True
 
     def begin_round(self) -> LeaseRound | None:
-        """Return what the round of reads that begins now will answer; None where nobody waits."""
+        """Start a round for the queued requests. Returns None if there are none."""
         if not self._waiting:
             return None
         self._rounds += 1
@@ -100,12 +100,12 @@ class Grants:
         return LeaseRound(self._rounds, requests)
 
     def grant(self, confirmed: LeaseRound, needed: int, boots: dict[int, int]) -> list[LeaseGrant]:
-        """Answer the requests of a round that a majority has confirmed.
+        """Decide the requests of a round that a majority has confirmed.
 
         Args:
             confirmed: the round.
-            needed: the last entry in the leader's log, committed or not, that changes a view.
-            boots: the start of each member that is in that log.
+            needed: the index of the last view change in the leader's log, committed or not.
+            boots: the boot number of each member according to that log.
         """
         grants = []
         for node_id, boot, applied, exchange in confirmed.requests:
@@ -114,5 +114,5 @@ class Grants:
         return grants
 
     def clear(self) -> None:
-        """Forget all: this node leads no longer."""
+        """Drop the queued requests after losing leadership."""
         self._waiting.clear()

@@ -1,4 +1,4 @@
-"""Which changes a majority does not hold yet, and whose answers wait for it (consistency.md, rule 1; docs/internals/quorum.md)."""
+"""Changes not yet on a majority, and the replies that wait for them (consistency.md, rule 1; docs/internals/quorum.md)."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 
 class SlotQuorum:
-    """Whose acknowledgements of a slot's changes count.
+    """The nodes whose acknowledgements count for a slot.
 
     Attributes:
-        active: the nodes that hold the slot; a majority of them must have a change.
-        planned: those of the pending plan, once a majority of them must have it too; empty until then.
-        level: the nodes that are in sync with the primary's epoch: nobody else counts.
+        active: the slot's replicas. A majority of them must have each change.
+        planned: the replicas of the pending plan, once a majority of them is also required; empty until then.
+        level: the nodes that are in sync with the primary's epoch. Only these count.
     """
 
     __slots__ = ("active", "level", "planned")
@@ -30,7 +30,7 @@ class SlotQuorum:
         self.level: set[int] = set()
 
     def reached(self, held: Mapping[int, int]) -> int:
-        """Return the latest stamp that the majorities have, given the latest that each node has acknowledged; 0 for none."""
+        """Return the latest stamp that all required majorities have, or 0. ``held`` is each node's latest acknowledged stamp."""
         stamp = self._reached_by(self.active, held)
         return min(stamp, self._reached_by(self.planned, held)) if self.planned else stamp
 
@@ -42,17 +42,17 @@ class SlotQuorum:
 
 
 def is_majority(nodes: Iterable[int], members: tuple[int, ...]) -> bool:
-    """Say whether nodes are more than half of the members."""
+    """Return True if ``nodes`` include more than half of ``members``."""
     return len(set(nodes).intersection(members)) > len(members) // 2
 
 
 class Overdue(msgspec.Struct, frozen=True):
-    """Somebody whose answer waited for a majority, and gets an error instead.
+    """A reply that waited for a majority and becomes an error instead.
 
     Attributes:
-        token: who waited.
-        wrote: whether it changed something: the error is ``UNKNOWN``, since the change may yet be held by a majority; else it only
-            wanted to see the change of another, and the error is ``TRYAGAIN``.
+        token: identifies the waiter.
+        wrote: whether the command wrote. If so, the error is ``UNKNOWN``, since the change may still reach a majority. Otherwise it
+            only read a pending change, and the error is ``TRYAGAIN``.
     """
 
     token: object
@@ -62,35 +62,35 @@ class Overdue(msgspec.Struct, frozen=True):
 class _Waiter:
     __slots__ = ("deadline", "left", "place", "token", "wrote")
 
-    def __init__(self, place: int, token: object, deadline: float, *, wrote: bool) -> None:
-        self.place = place
+    def __init__(self, sequence: int, token: object, deadline: float, *, wrote: bool) -> None:
+        self.place = sequence
         self.token = token
         self.deadline = deadline
         self.wrote = wrote
-        # How many keys it waits for; 0 where it has its answer.
+        # Number of keys that it still waits for; 0 once it has completed or failed.
         self.left = 0
 
 
 class _Entry:
-    """A key whose latest change is not with a majority yet."""
+    """A key whose latest change has not reached a majority yet."""
 
     __slots__ = ("held", "stamp", "waiting")
 
     def __init__(self) -> None:
         self.stamp = 0
         self.held: dict[int, int] = {}
-        # (the stamp that must be with a majority, who waits for it), by stamp.
+        # (stamp that must reach a majority, waiter), ordered by stamp.
         self.waiting: deque[tuple[int, _Waiter]] = deque()
 
 
 class PendingWrites:
-    """The changes of one store that its primary waits for, by slot; what is here answers no read.
+    """The changes of one store that have not reached a majority, by slot. They must not be revealed to readers.
 
-    A change that finds no majority is never taken back: its key waits until it is acknowledged or the view changes.
+    A change is never rolled back. Its key stays pending until it is acknowledged or the view changes.
 
     Args:
-        keys_max: how many keys may wait; then no more commands may be run (`is_full`).
-        waiters_max: how many answers may wait.
+        keys_max: maximum number of pending keys. At the limit no more commands may run (`is_full`).
+        waiters_max: maximum number of waiting replies.
     """
 
     def __init__(self, me: int, *, keys_max: int = QUORUM_KEYS_MAX_COUNT, waiters_max: int = QUORUM_WAITERS_MAX_COUNT) -> None:
@@ -99,7 +99,7 @@ class PendingWrites:
         self._waiters_max = waiters_max
         self._slots: dict[int, dict[bytes, _Entry]] = {}
         self._quorums: dict[int, SlotQuorum] = {}
-        # By place, so in the order of their deadlines.
+        # Keyed by sequence number, which is also the order of their deadlines.
         self._waiters: OrderedDict[int, _Waiter] = OrderedDict()
         self._places = 0
         self.count = 0
@@ -111,35 +111,35 @@ class PendingWrites:
 
     @property
     def waiting(self) -> int:
-        """How many answers wait."""
+        """Number of waiting replies."""
         return len(self._waiters)
 
     # Slots
 
     def open(self, slot: int, quorum: SlotQuorum) -> None:
-        """Count acknowledgements of a slot's changes from now on: this node is its primary."""
+        """Start counting acknowledgements for a slot whose primary is this node."""
         self._quorums[slot] = quorum
 
     def move(self, slots: Iterable[int], quorum: SlotQuorum) -> None:
-        """Have another quorum count for slots, where one does."""
+        """Replace the quorum of those slots that are open."""
         quorums = self._quorums
         quorums.update(dict.fromkeys([slot for slot in slots if slot in quorums], quorum))
 
     def with_changes(self, slots: Iterable[int]) -> list[int]:
-        """Return those of the slots with changes that a majority does not hold yet."""
+        """Return those of the slots that have pending changes."""
         entries = self._slots
         return [slot for slot in slots if slot in entries] if entries else []
 
     def close(self, slot: int) -> list[Overdue]:
-        """Give a slot up: this node is its primary no longer. Return those whose answers waited for it."""
+        """Close a slot after losing its primary role. Returns the replies that waited for it."""
         self._quorums.pop(slot, None)
         entries = self._slots.pop(slot, {})
         self.count -= len(entries)
-        places = {waiter.place for entry in entries.values() for _, waiter in entry.waiting if waiter.left}
-        return [self._give_up(place) for place in sorted(places)]
+        sequences = {waiter.place for entry in entries.values() for _, waiter in entry.waiting if waiter.left}
+        return [self._give_up(sequence) for sequence in sorted(sequences)]
 
     def recount(self, slot: int) -> list[object]:
-        """Look again at a slot whose quorum has changed: other lists, or one more node in sync. Return whose wait is over."""
+        """Re-evaluate a slot after its replica lists or in-sync nodes changed. Returns the tokens of released waiters."""
         done: list[_Waiter] = []
         quorum = self._quorums.get(slot)
         if quorum is not None:
@@ -150,13 +150,13 @@ class PendingWrites:
     # Changes
 
     def write(self, slot: int, key: bytes, stamp: int, *, held: bool = True) -> list[object]:
-        """Note a change that was made here, or the same record under a later stamp; return whose wait is over (one node alone).
+        """Add a local change, or a restamped record. Returns released waiters, which only happens with a single replica.
 
         Args:
-            slot: the key's slot, which is open.
+            slot: the key's slot, which must be open.
             key: the key.
             stamp: the change's stamp.
-            held: whether this node holds it for good by now; else `acknowledged` of this node follows.
+            held: whether the change is already durable here. If not, `acknowledged` is called for this node later.
         """
         entries = self._slots.get(slot)
         if entries is None:
@@ -176,13 +176,13 @@ class PendingWrites:
         return _in_order(done)
 
     def acknowledged(self, slot: int, key: bytes, node: int, stamp: int) -> list[object]:
-        """Note that a node has taken a change, and so holds the key as this primary wrote it; return whose wait is over.
+        """Record that a node holds the key as this primary wrote it. Returns the tokens of released waiters.
 
         Args:
             slot: the key's slot.
             key: the key.
-            node: the node.
-            stamp: the stamp of the change that it answers.
+            node: the acknowledging node.
+            stamp: the stamp of the acknowledged change.
         """
         entries = self._slots.get(slot)
         entry = entries.get(key) if entries is not None else None
@@ -194,24 +194,24 @@ class PendingWrites:
         return _in_order(done)
 
     def is_pending(self, slot: int, key: bytes) -> bool:
-        """Say whether a majority does not hold the key's latest change yet."""
+        """Return True if the key's latest change has not reached a majority yet."""
         entries = self._slots.get(slot)
         return entries is not None and key in entries
 
     def unsettled(self) -> list[tuple[int, bytes]]:
-        """Return slot and key of all whose latest change a majority does not hold yet."""
+        """Return all pending keys as (slot, key)."""
         return [(slot, key) for slot, entries in self._slots.items() for key in entries]
 
-    # Answers
+    # Replies
 
     def hold(self, keys: Iterable[tuple[int, bytes]], token: object, deadline: float, *, wrote: bool) -> bool:
-        """Say whether an answer must wait until majorities hold what it tells of; it waits then.
+        """Make a reply wait until the changes it reveals have reached a majority. Returns False if it need not wait.
 
         Args:
-            keys: slot and key of each key that was read or written.
-            token: who waits.
-            deadline: until when, seconds. Later calls name no earlier one.
-            wrote: whether something was changed.
+            keys: (slot, key) of each key that was read or written.
+            token: identifies the waiter.
+            deadline: the timeout, in seconds. It must not decrease from call to call.
+            wrote: whether the command changed anything.
         """
         waiter: _Waiter | None = None
         for slot, key in keys:
@@ -226,29 +226,29 @@ class PendingWrites:
             waiter.left += 1
             waiting = entry.waiting
             while waiting and not waiting[0][1].left:
-                # Overdue: they must not gather while a key finds no majority.
+                # Drop timed-out waiters, so that they do not accumulate while a key has no majority.
                 waiting.popleft()
             waiting.append((entry.stamp, waiter))
         return waiter is not None
 
     def overdue(self, now: float) -> list[Overdue]:
-        """Return those whose deadline has passed; what they wrote goes on waiting for its majority."""
-        places = []
-        for place, waiter in self._waiters.items():
+        """Remove and return the waiters whose deadline has passed. Their writes stay pending."""
+        sequences = []
+        for sequence, waiter in self._waiters.items():
             if waiter.deadline > now:
                 break
-            places.append(place)
-        return [self._give_up(place) for place in places]
+            sequences.append(sequence)
+        return [self._give_up(sequence) for sequence in sequences]
 
-    # Inside
+    # Internals
 
-    def _give_up(self, place: int) -> Overdue:
-        waiter = self._waiters.pop(place)
+    def _give_up(self, sequence: int) -> Overdue:
+        waiter = self._waiters.pop(sequence)
         waiter.left = 0
         return Overdue(waiter.token, waiter.wrote)
 
     def _settle(self, slot: int, key: bytes, quorum: SlotQuorum, done: list[_Waiter]) -> None:
-        """Let those go on whose change the majorities have by now."""
+        """Release the waiters whose change has reached the required majorities."""
         entry = self._slots[slot][key]
         reached = quorum.reached(entry.held)
         waiting = entry.waiting

@@ -1,6 +1,6 @@
-"""The primary's part in one slot, from taking over to serving (consistency.md, rules 1 to 4 and 12; docs/internals/quorum.md).
+"""A primary's state machine for a slot, from takeover to serving (consistency.md, rules 1 to 4 and 12).
 
-`Epoch` takes answers and times, and returns what is to be done as values; it touches no record itself.
+`Epoch` takes responses and times as input and returns effects as values. It never touches records. See docs/internals/quorum.md.
 """
 
 from __future__ import annotations
@@ -19,31 +19,31 @@ if TYPE_CHECKING:
 
 
 class Phase(IntEnum):
-    """How far a primary is with its slot."""
+    """The phases of a takeover."""
 
     GATHERING = 1
-    """It asks the slot's replicas what they hold; who answers has heard of this primary, and listens to no former one."""
+    """Probing the replicas. A replica that responds knows of this primary and rejects former ones."""
     TAKING = 2
-    """It takes what others hold and it lacks."""
+    """Pulling missing records from replicas."""
     WAITING = 3
-    """It has all, and waits until no lease of a former primary can run."""
+    """Data is complete. Waiting for the leases of former primaries to end."""
     SETTLING = 4
-    """It waits until a majority holds what it has."""
+    """Waiting until a majority is in sync with this primary."""
     SERVING = 5
-    """It answers reads and writes, as long as its own lease runs."""
+    """Serving reads and writes while the node's lease is valid."""
 
 
 SETTLED: Final = (Phase.SETTLING, Phase.SERVING)
-"""What a primary holds is its epoch's in these."""
+"""The phases in which the primary's data defines the epoch."""
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """Ask a replica whether it holds the same (QuorumCompare).
+    """Effect: compare digests with a replica (QuorumCompare).
 
     Attributes:
         node: the replica.
-        settled: whether what this node holds is the epoch's: who holds the same is in sync with it from then on.
-        attempt: to be given with the answer: one to an earlier question compares with what was held then.
+        settled: whether this node's data defines the epoch. A replica with equal data is then in sync with it.
+        attempt: passed back with the response. A response to an earlier attempt compared outdated data.
     """
 
     node: int
@@ -52,13 +52,13 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class Take(msgspec.Struct, frozen=True):
-    """Take what a replica holds of the slot; `Epoch.taken` follows when all of it is here.
+    """Effect: pull the slot from a replica, then call `Epoch.taken`.
 
     Attributes:
         node: the replica.
-        level: what it holds must still be in sync with this epoch when it is read.
-        whole: what is held here is older than that and yields to it, whatever the stamps say: a key that is later here, or only
-            here, is written anew as the replica has it. Else the later stamp of each key wins.
+        level: the synced epoch that the replica must still have when it is read.
+        whole: the local data is from an older epoch and loses regardless of stamps: a key that is later here, or exists only here,
+            is rewritten to the replica's state. Otherwise the later stamp of each key wins.
     """
 
     node: int
@@ -67,32 +67,33 @@ class Take(msgspec.Struct, frozen=True):
 
 
 class Settle(msgspec.Struct, frozen=True):
-    """What this node holds is the epoch's now: mark it in sync in `SlotViews`.
+    """Effect: this node's data now defines the epoch. Mark it in sync in `SlotViews`.
 
-    `Epoch.heard` of this node follows, as of any other: at once, or, where a start must find what it holds, once that is durable.
+    Then call `Epoch.heard` for this node as for any other: immediately or, if the node waits for the disk, once the data is
+    durable.
     """
 
 
 class Serve(msgspec.Struct, frozen=True):
-    """The slot may be served from now on."""
+    """Effect: start serving the slot."""
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """The slot may not be served for now: under the new lists no majority is in sync."""
+    """Effect: stop serving the slot, because no majority of the new replica list is in sync."""
 
 
 class Confirm(msgspec.Struct, frozen=True):
-    """Say `Epoch.confirmed` once the node holds all that is held here now, at this moment; of this node, once that is durable.
+    """Effect: call `Epoch.confirmed` once the node has all data that is here now (for this node: once it is durable).
 
-    Equal digests say so, or a round of anti-entropy that begins after this; that nothing waits to be sent to the node does not: it
-    may have been out of the lists for a while.
+    Equal digests prove this, as does an anti-entropy round that starts later. An empty outbox does not, because the node may have
+    been out of the replica lists for a while.
     """
 
     node: int
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """The plan may become active for this slot, as long as the view stays this one; for the leader."""
+    """Effect: report to the leader that the plan may become active for this slot, as long as the view does not change."""
 
     view: int
 
@@ -101,29 +102,29 @@ Effect = Probe | Take | Settle | Serve | Pause | Confirm | Ready
 
 
 class _Answer(msgspec.Struct, frozen=True):
-    """What a replica said."""
+    """A replica's response to a probe."""
 
     level: int
     equal: bool
 
 
 class Epoch:
-    """One slot of which this node is the primary, or several that go through the same.
+    """The primary's state for one slot, or for several slots in the same state.
 
     Args:
-        acting: who acts for the slot; its epoch is this one.
-        level: what this node's own records are in sync with; 0 where they prove nothing.
-        until: when no lease of a former primary can run any more (`leases.successor_wait`), seconds.
-        now: the time, seconds.
-        former: the former primary and its epoch, where it can confirm that it has given up; None for nobody.
-        retry: after how long an unanswered question is asked again, seconds.
+        acting: the slot's primary and replicas in this epoch.
+        level: the synced epoch of this node's records; 0 if they prove nothing.
+        until: when all leases of former primaries have ended (`leases.successor_wait`), in seconds.
+        now: the current time, in seconds.
+        former: the former primary and its epoch, if it can confirm that it has stepped down; otherwise None.
+        retry: seconds after which an unanswered request is repeated.
 
     Attributes:
-        acting: who acts for the slot.
-        quorum: whose acknowledgements count.
-        phase: how far it is.
-        ready: the view for which `Ready` was said; 0 for none.
-        life: the same object in all that were made from one another (`fork`).
+        acting: the slot's primary and replicas.
+        quorum: the nodes whose acknowledgements count.
+        phase: the current phase.
+        ready: the view for which `Ready` was emitted; 0 for none.
+        life: an identity token that all forks share (`fork`).
     """
 
     def __init__(
@@ -147,28 +148,28 @@ class Epoch:
         self._until = until
         self._former = former
         self._retry = retry
-        self._now = self._asked = now
+        self._now = self._requested_at = now
         self._attempt = 1
         self._answers: dict[int, _Answer] = {}
         self._takes: list[Take] = []
-        # Who holds all that was held here when a majority of the planned nodes were first in sync.
+        # Nodes that have all the data that was here when a majority of the planned nodes was first in sync.
         self._confirmed: set[int] = set()
 
     @property
     def serves(self) -> bool:
-        """Whether commands may run, as far as the slot goes."""
+        """Whether the slot's state allows commands to run."""
         return self.phase is Phase.SERVING
 
     @property
     def forgotten(self) -> int:
-        """How many replicas can prove nothing, where the others are no majority: somebody must accept a loss; else 0."""
+        """Number of replicas without a synced epoch if the rest are no majority, so that a loss must be accepted; else 0."""
         if self.phase is not Phase.GATHERING:
             return 0
         count = sum(not answer.level for answer in self._answers.values()) + (not self._level)
         return count if 2 * (len(self.acting.active) - count) <= len(self.acting.active) else 0
 
     def fork(self) -> Epoch:
-        """Return another one that goes on from here by itself: for slots that hear something else than the others from now on."""
+        """Return an independent copy, for slots whose state diverges from the others'."""
         other = copy(self)
         other.quorum = SlotQuorum(self.quorum.active, self.quorum.planned)
         other.quorum.level.update(self.quorum.level)
@@ -178,30 +179,30 @@ class Epoch:
         return other
 
     def start(self) -> list[Effect]:
-        """Return what is to be done first."""
+        """Return the initial effects."""
         return [*self._probes(), *self._gathered()]
 
     @property
     def due(self) -> float:
-        """When time changes something next, seconds: `tick` does nothing before that."""
-        due = self._asked + self._retry
+        """The time in seconds before which `tick` has no effect."""
+        due = self._requested_at + self._retry
         return min(due, self._until) if self.phase is Phase.WAITING else due
 
-    # What is heard
+    # Events
 
     def answered(self, node: int, attempt: int, level: int, now: float, *, equal: bool) -> list[Effect]:
-        """Take the answer to a probe.
+        """Handle the response to a probe.
 
         Args:
             node: the replica.
-            attempt: the probe's.
-            level: the epoch that it is in sync with.
-            now: the time, seconds.
-            equal: whether it holds the same as this node did when it asked.
+            attempt: the probe's attempt number.
+            level: the replica's synced epoch.
+            now: the current time, in seconds.
+            equal: whether its data equals this node's at the time of the probe.
         """
         self._now = now
         if self._former == (node, level):
-            # It serves no more, and had itself waited before it was in sync with its own epoch.
+            # The former primary has stepped down, and it had waited out earlier leases before settling its own epoch.
             self._until = 0.0
             if self.phase is Phase.WAITING:
                 return self._settle()
@@ -212,23 +213,23 @@ class Epoch:
         return self.heard(node, level)
 
     def taken(self, node: int, now: float) -> list[Effect]:
-        """Note that all that `Take` asked for is here and applied."""
+        """Record that the records requested by `Take` have been applied."""
         if self.phase is not Phase.TAKING or self._takes[0].node != node:
             return []
-        self._now = self._asked = now
+        self._now = self._requested_at = now
         self._takes.pop(0)
         return self._take_next()
 
     def heard(self, node: int, level: int) -> list[Effect]:
-        """Note the synced epoch that a node tells, with any answer; what it acknowledges counts while that is this epoch.
+        """Record a node's synced epoch from any response. Its acknowledgements count while that is this epoch.
 
-        `PendingWrites.recount` follows where `quorum.level` has changed.
+        The caller must call `PendingWrites.recount` if `quorum.level` has changed.
         """
         quorum = self.quorum
         if self.phase not in SETTLED:
             return []
         if level != self.acting.epoch:
-            # It has started anew and proves nothing.
+            # The node has restarted and can no longer prove what it holds.
             quorum.level.discard(node)
             self._confirmed.discard(node)
             return []
@@ -238,14 +239,14 @@ class Epoch:
         return self._progress(node)
 
     def confirmed(self, node: int) -> list[Effect]:
-        """Note that a node, without starting anew, has come to hold all that was held here when `Confirm` was said."""
+        """Record that a node has, without restarting, received all data that was here when `Confirm` was emitted."""
         if not self.quorum.planned or node not in self.quorum.level:
             return []
         self._confirmed.add(node)
         return self._report()
 
     def changed(self, acting: Acting) -> list[Effect]:
-        """Go on under other lists: a change was committed that leaves this primary, and this start of it, in place."""
+        """Continue with new replica lists after a committed change that keeps this primary and its boot."""
         assert acting.epoch == self.acting.epoch, "a new epoch is another object"
         before, self.acting = self.acting, acting
         quorum = self.quorum
@@ -264,26 +265,26 @@ class Epoch:
         return effects + self._progress()
 
     def tick(self, now: float) -> list[Effect]:
-        """Let time pass: what is overdue is asked again, and a wait may be over."""
+        """Advance the time: repeat overdue requests and end the lease wait if it is over."""
         self._now = now
         if self.phase is Phase.WAITING and now >= self._until:
             return self._settle()
-        if now - self._asked < self._retry:
+        if now - self._requested_at < self._retry:
             return []
-        self._asked = now
+        self._requested_at = now
         if self.phase is Phase.TAKING:
-            # The source may be gone: begin anew with those who answer.
+            # The source may be down. Start again with the replicas that respond.
             return self._begin_again()
         return list(self._probes())
 
-    # Inside
+    # Internals
 
     @property
     def _is_in_sync(self) -> bool:
         return is_majority(self.quorum.level, self.acting.active)
 
     def _probes(self) -> list[Probe]:
-        """Ask those who have not said what they should have said by now."""
+        """Return probes for the nodes whose response is still needed in this phase."""
         if self.phase is Phase.GATHERING:
             return [
                 Probe(node, False, self._attempt) for node in self.acting.active if node != self._me and node not in self._answers
@@ -298,13 +299,13 @@ class Epoch:
     def _begin_again(self) -> list[Effect]:
         self.phase = Phase.GATHERING
         self._takes.clear()
-        # What they compared with is not what is held here any more.
+        # The responses refer to local data that has changed since.
         self._answers.clear()
         self._attempt += 1
         return [*self._probes(), *self._gathered()]
 
     def _gathered(self) -> list[Effect]:
-        """Choose what to take, once a majority has said what it holds."""
+        """Choose the replicas to pull from, once a majority has responded."""
         if self.phase is not Phase.GATHERING:
             return []
         answers = {node: answer for node, answer in self._answers.items() if answer.level}
@@ -313,12 +314,12 @@ class Epoch:
             counted.add(self._me)
         if not is_majority(counted, self.acting.active):
             return []
-        # What was acknowledged under the latest epoch is with a majority that is in sync with it, and so is what was acknowledged
-        # before. Whatever the others hold beyond it was never acknowledged, or is overwritten: it must not win by its stamp.
+        # Everything acknowledged in or before the latest epoch is on a majority that is in sync with that epoch. Any other data on
+        # the remaining replicas was never acknowledged or has been overwritten, and must not win by its stamp.
         latest = max(answer.level for answer in (*answers.values(), _Answer(self._level, True)))
         sources = [node for node, answer in answers.items() if answer.level == latest and not answer.equal]
         whole = self._level < latest and not any(answer.level == latest and answer.equal for answer in answers.values())
-        self._takes = [Take(node, latest, whole and not place) for place, node in enumerate(sources)]
+        self._takes = [Take(node, latest, whole and not index) for index, node in enumerate(sources)]
         self.phase = Phase.TAKING
         return self._take_next()
 
@@ -330,11 +331,11 @@ class Epoch:
 
     def _settle(self) -> list[Effect]:
         self.phase = Phase.SETTLING
-        self._asked = self._now
+        self._requested_at = self._now
         return [Settle(), *self._probes()]
 
     def _progress(self, node: int | None = None) -> list[Effect]:
-        """Serve once a majority is in sync; let the planned nodes count once a majority of them is, and confirm them."""
+        """Serve once a majority is in sync. Once a majority of the planned nodes is too, require their acks and confirm them."""
         effects: list[Effect] = []
         if self.phase is Phase.SETTLING and self._is_in_sync:
             self.phase = Phase.SERVING
@@ -344,7 +345,7 @@ class Epoch:
             if quorum.planned:
                 joined = [node] if node in acting.planned and node not in self._confirmed else []
             elif is_majority(quorum.level, acting.planned):
-                # From now on every change needs a majority of them too. Those before may be missing with some.
+                # From now on every change also needs a majority of the planned nodes. Some of them may lack earlier changes.
                 quorum.planned = acting.planned
                 joined = [each for each in acting.planned if each in quorum.level]
             else:
@@ -361,4 +362,4 @@ class Epoch:
 
 
 Tenure = Epoch
-"""As earlier releases called it."""
+"""The name used by earlier releases."""

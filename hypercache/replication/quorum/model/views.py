@@ -1,8 +1,8 @@
-"""Who acts for a slot, and a replica's synced epoch, its `level` (consistency.md, rules 2 and 3; docs/internals/quorum.md).
+"""Slot assignments and synced epochs (consistency.md, rules 2 and 3; docs/internals/quorum.md).
 
-A slot's *view* is a number that grows with every committed change of its lists or of its primary. Its *epoch* is the view with
-which its primary became that: it stays while a primary goes on under other lists. A replica is *in sync* with an epoch once it
-holds all that the epoch's primary began with, and nothing that this primary does not know of.
+A slot's *view* is a number that grows with every committed change of its replica lists or its primary. Its *epoch* is the view in
+which its primary took over; it stays the same if only the lists change. A replica is *in sync* with an epoch once it holds all that
+the epoch's primary began with, and nothing unknown to that primary. The code calls a replica's synced epoch its `level`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 
 class Acting(msgspec.Struct, frozen=True):
-    """Who acts for a slot, as committed.
+    """The committed primary and replicas of a slot.
 
     Attributes:
-        view: the version that last changed any of the following.
-        epoch: the version that last changed the primary, or brought a new start of it.
-        primary: the node that serves the slot; 0 for nobody.
-        active: the nodes that hold the slot.
-        planned: the nodes that will hold it when the pending plan becomes active; empty without such a plan.
+        view: the ring version that last changed any of the following.
+        epoch: the ring version that last changed or restarted the primary.
+        primary: the node that serves the slot; 0 for none.
+        active: the slot's replicas.
+        planned: its replicas once the pending plan is active; empty without a plan.
     """
 
     view: int
@@ -37,21 +37,20 @@ class Acting(msgspec.Struct, frozen=True):
 
     @property
     def nodes(self) -> tuple[int, ...]:
-        """Return who is sent every write, each once: the active list, then who else is planned."""
+        """The nodes that are sent every write: the active list, then the other planned nodes."""
         if not self.planned:
             return self.active
         return self.active + tuple(node for node in self.planned if node not in self.active)
 
 
 class SlotViews:
-    """The synced epoch of this node, as a replica, for each slot of a store.
+    """This node's synced epoch for each slot of a store.
 
-    A level outlasts a restart only together with all records that were acknowledged.
+    A synced epoch survives a restart only together with all acknowledged records.
 
     Attributes:
-        proven: 1 for each slot that has a level.
-        changed: the slots whose level is another one than before, with it, for who keeps them over a restart and takes them from
-            here; None where nobody does.
+        proven: 1 for each slot that has a synced epoch.
+        changed: journal of changed slots and their new epochs, consumed by persistence; None without persistence.
     """
 
     __slots__ = ("_levels", "changed", "proven")
@@ -62,29 +61,29 @@ class SlotViews:
         self._levels = array("Q", bytes(8 * slots))
 
     def level(self, slot: int) -> int:
-        """Return the epoch that what is held is in sync with; 0 where it cannot be proved to hold all that was acknowledged."""
+        """Return the slot's synced epoch, or 0 if this node cannot prove that it has all acknowledged writes."""
         return self._levels[slot]
 
     def reach(self, slot: int, epoch: int) -> None:
-        """Note that the slot is in sync with an epoch: said by its primary, or being the primary that has synced."""
+        """Mark the slot as in sync with an epoch, as confirmed by its primary or because this node settled as the primary."""
         if epoch > self._levels[slot]:
-            self._become(slot, epoch)
+            self._set(slot, epoch)
 
     def discard(self, slot: int) -> None:
-        """Note that nothing can be proved of the slot any more: its records were dropped, or it is no longer held here."""
+        """Clear the synced epoch of a slot whose records were dropped or that this node no longer holds."""
         if self._levels[slot]:
-            self._become(slot, 0)
+            self._set(slot, 0)
 
     def clear(self) -> None:
-        """Note that nothing can be proved of any slot any more."""
+        """Clear the synced epochs of all slots."""
         for slot, _ in list(self.levels()):
             self.discard(slot)
 
     def levels(self) -> Iterator[tuple[int, int]]:
-        """Yield slot and level of all slots that have one, for what is kept over a restart."""
+        """Yield (slot, synced epoch) for all slots that have one, for persistence."""
         return ((slot, level) for slot, level in enumerate(self._levels) if level)
 
-    def _become(self, slot: int, level: int) -> None:
+    def _set(self, slot: int, level: int) -> None:
         self._levels[slot] = level
         self.proven[slot] = bool(level)
         if self.changed is not None:
