@@ -1,4 +1,4 @@
-"""Replication put together: what has changed, who is told, and how members are brought and kept in sync."""
+"""Assembles replication: change dispatch, the replication stream, anti-entropy, handover and repair."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ if TYPE_CHECKING:
 
 
 class Replication:
-    """The replicating part of a node.
+    """The replication components of a node.
 
     Args:
-        max_frame: the longest payload that it sends, in bytes.
-        ring: who holds what; None where nodes agree on nothing, and each holds everything.
-        tracer: knows which changes are traced; None where none are.
+        max_frame: the largest payload to send, in bytes.
+        ring: the slot assignment; None without a control plane, where every node holds all slots.
+        tracer: tracks which changes are traced; None if tracing is off.
 
     Attributes:
-        changes: tells what changes in the stores.
-        replicator: tells the members.
-        anti_entropy: brings members in sync.
-        catching_up: what this node must get in sync itself.
-        handover: the slots that it has yet to take over from who served them.
-        repair: the comparison in the background.
+        changes: dispatches the stores' changes.
+        replicator: sends them to the members.
+        anti_entropy: syncs this node with members.
+        catching_up: the slots that this node still has to sync.
+        handover: the slots that it still has to take over from their old primaries.
+        repair: the background comparison.
     """
 
     def __init__(
@@ -69,12 +69,12 @@ class Replication:
 
         self._keyspace = keyspace
         self._clock = clock
-        everyone = FullMesh(own_id)
+        full_mesh = FullMesh(own_id)
         self.changes = Changes(keyspace, clock)
         self.replicator = RingReplicator(
             keyspace,
             self.changes,
-            ring or everyone,
+            ring or full_mesh,
             clock=clock,
             wall=wall,
             make_feed=make_feed,
@@ -83,7 +83,7 @@ class Replication:
             tracer=tracer,
         )
         if ring is None:
-            self.replicator.met = everyone.met
+            self.replicator.met = full_mesh.met
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
         self.catching_up = CatchUp(self.replicator.ring, self.anti_entropy, clock=clock)
         self.handover = Handover(self.replicator.ring, self.anti_entropy, self.catching_up, clock=clock)
@@ -91,7 +91,7 @@ class Replication:
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval)
 
     def handlers(self, applier: Applier) -> list[object]:
-        """Return the handlers of what other nodes send."""
+        """Return the handlers for replication messages from peers."""
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock)),
             ToldHandler(RecordsTaken, handle_batched_acks),
@@ -99,11 +99,11 @@ class Replication:
         ]
 
     def figures(self) -> dict[str, str | int | float]:
-        """Return what INFO and the admin port tell of it."""
+        """Return the statistics for INFO and the admin port."""
         peers = self.replicator.peers.values()
         feeds = [peer.feed for peer in peers]
         resolvers = [store.conflict_resolver for store in self._keyspace.stores.values() if store.conflict_resolver is not None]
-        told: dict[str, str | int | float] = {
+        stats: dict[str, str | int | float] = {
             "hypercache_level_members": sum(peer.link is not None and peer.feed.is_in_sync for peer in peers),
             "hypercache_outbox_keys": sum(len(feed.outbox) for feed in feeds),
             "hypercache_hint_keys": sum(peer.feed.waiting for peer in peers if peer.link is None),
@@ -124,19 +124,19 @@ class Replication:
         for peer in peers:
             feed = peer.feed
             pulls = len(self.anti_entropy.jobs.get(peer.node_id, ()))
-            told[f"hypercache_peer_{peer.node_id}"] = (
+            stats[f"hypercache_peer_{peer.node_id}"] = (
                 f"linked={int(peer.link is not None)},level={int(feed.is_in_sync)},waiting={feed.waiting},"
                 f"unanswered={feed.unanswered},levelling={pulls},refused={feed.refused}"
             )
-        return told
+        return stats
 
     def start(self) -> None:
-        """Begin to compare in the background."""
+        """Start catch-up and background repair."""
         self.catching_up.start()
         self.repair.start()
 
     def stop(self) -> None:
-        """Compare nothing any more."""
+        """Stop all synchronization."""
         self.repair.stop()
         self.catching_up.stop()
         self.anti_entropy.slices.stop()

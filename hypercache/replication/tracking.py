@@ -1,4 +1,4 @@
-"""Tells clients that track keys what changes in this node's stores (`hypercache.resp.pubsub.tracking`)."""
+"""Feeds store changes into client-side caching invalidation (`hypercache.resp.pubsub.tracking`)."""
 
 from __future__ import annotations
 
@@ -21,33 +21,33 @@ if TYPE_CHECKING:
 
 
 class TrackingSink(Sink):
-    """A sink of `Changes` for as long as somebody tracks keys.
+    """A sink of `Changes` that is registered only while some client tracks keys.
 
-    Clients in broadcasting mode hear of a key from its primary, also those of other nodes.
+    Clients in broadcast mode, including those on other nodes, are notified by the key's primary.
     """
 
     def __init__(self, trackers: Trackers, changes: Changes) -> None:
         self._trackers = trackers
         self._changes = changes
-        # What the clients of other nodes want to hear of, and what is to be told of that.
+        # By link: the prefixes that the peer's clients track, each with the keys still to report.
         self._prefixes: dict[PeerLink, dict[bytes, list[bytes]]] = {}
-        self._joined = False
+        self._registered = False
         trackers.catch_up = changes.drain
         trackers.watchers.append(self._look)
 
     def _look(self) -> None:
-        """Join or leave, as somebody tracks or nobody does."""
+        """Register or unregister the sink, depending on whether any client tracks keys."""
         wanted = bool(self._trackers or self._prefixes)
-        if wanted and not self._joined:
+        if wanted and not self._registered:
             self._changes.add(self, lapsed=True)
-        elif self._joined and not wanted:
+        elif self._registered and not wanted:
             self._changes.remove(self)
-        self._joined = wanted
+        self._registered = wanted
 
     # Other nodes
 
     def interested(self, link: PeerLink, prefix: bytes, count: int) -> None:
-        """Hear how many clients of another node want to hear of keys that begin so."""
+        """Record how many clients of another node track a prefix."""
         prefixes = self._prefixes.setdefault(link, {})
         if count:
             prefixes.setdefault(prefix, [])
@@ -58,32 +58,32 @@ class TrackingSink(Sink):
         self._look()
 
     def link_up(self, link: PeerLink) -> None:
-        """Wait for what the node there says."""
+        """Do nothing: the peer sends its prefixes itself."""
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget what the clients of a node want to hear."""
+        """Drop the prefixes of a disconnected node."""
         if self._prefixes.pop(link, None) is not None:
             self._look()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Forget what was said over the old link: it is said again."""
+        """Drop the old link's prefixes. The peer sends them again."""
         self.link_down(old)
 
-    # As a sink
+    # Sink methods
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Tell what was changed here."""
+        """Invalidate locally changed keys."""
         for keys in (whole, deadlines):
             if keys:
                 self._trackers.changes(store.name, keys)
                 self._broadcast(keys)
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        """Tell what other nodes have changed."""
+        """Invalidate keys changed by other nodes."""
         self._trackers.changes(store.name, keys)
 
     def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
-        """Tell what has expired; of all nodes that hold a copy, one does."""
+        """Invalidate expired keys. Of all replicas, only the primary broadcasts them."""
         writer, self._trackers.writer = self._trackers.writer, None
         self._trackers.changes(store.name, keys)
         owned = store.owned
@@ -91,11 +91,11 @@ class TrackingSink(Sink):
         self._trackers.writer = writer
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Tell that a store was emptied."""
+        """Invalidate everything after a flush."""
         self._trackers.forget(everybody=True)
 
     def on_iteration_end(self) -> None:
-        """Send other nodes what their clients are to hear."""
+        """Send the collected keys to the other nodes."""
         for link, prefixes in self._prefixes.items():
             for prefix, keys in prefixes.items():
                 if keys:
@@ -106,8 +106,8 @@ class TrackingSink(Sink):
     def _broadcast(self, keys: Collection[bytes]) -> None:
         if self._trackers.prefixes:
             self._trackers.broadcast(keys)
-        teller, own = self._changes.invalidated_by
+        origin_link, own = self._changes.invalidated_by
         for link, prefixes in self._prefixes.items():
-            others = [key for key in keys if key not in own] if link is teller else keys
-            for prefix, told in prefixes.items():
-                told += [key for key in others if key.startswith(prefix)]
+            others = [key for key in keys if key not in own] if link is origin_link else keys
+            for prefix, pending in prefixes.items():
+                pending += [key for key in others if key.startswith(prefix)]

@@ -415,7 +415,7 @@ class QuorumStores(Sink):
         self._send()
 
     def _reach(self) -> tuple[bool, bool]:
-        """Say whether this node reaches a majority for every slot, and whether others could serve one that it cannot for that."""
+        """Return whether this node reaches every slot's majority, and whether others could serve a slot where it does not."""
         view = self._ring.committed
         up = view.live | view.syncing
         reached = {node_id for node_id in up if node_id == self.own_id or self.is_linked(node_id)}

@@ -1,4 +1,4 @@
-"""Records that a peer was promised: those of one slot that it lacks, sent beside all that changes meanwhile."""
+"""Backfill: records that a peer lacks, sent through its feed alongside the live changes."""
 
 from __future__ import annotations
 
@@ -10,21 +10,20 @@ if TYPE_CHECKING:
 
 
 class Backfill:
-    """Keys that a peer is to be sent, each once.
+    """A set of keys to send to a peer, each once.
 
-    It ends when each is answered. One that the peer does not take now fails the whole: whoever promised it begins again with what
-    is lacking then, so nothing is kept here for later.
+    It completes when all are answered. One refused record fails the whole backfill. The caller then starts again with whatever is
+    still missing, so nothing is retried here.
 
     Args:
-        done: called once, with how many records the peer has taken, and whether these are all that there were to send.
+        done: called once, with the number of records that the peer accepted and whether that was all of them.
 
     Attributes:
-        store: as given.
-        keys: those that are not sent yet.
-        sent_bytes: how much was sent, in bytes.
+        keys: the keys not sent yet.
+        sent_bytes: the total size sent.
     """
 
-    __slots__ = ("_done", "_failed", "_taken", "_unanswered", "keys", "sent_bytes", "store")
+    __slots__ = ("_accepted", "_done", "_failed", "_unanswered", "keys", "sent_bytes", "store")
 
     def __init__(self, store: str, keys: Iterable[bytes], done: Callable[[int, bool], None]) -> None:
         self.store = store
@@ -32,36 +31,36 @@ class Backfill:
         self.sent_bytes = 0
         self._done = done
         self._unanswered = 0
-        self._taken = 0
+        self._accepted = 0
         self._failed = False
 
     def sent(self, size: int) -> None:
-        """Note that one was sent. ``size`` is that of the request, in bytes."""
+        """Record that a request of ``size`` bytes was sent."""
         self._unanswered += 1
         self.sent_bytes += size
 
     def answered(self, *, taken: bool) -> None:
-        """Note the answer to one."""
+        """Record the response to one request."""
         self._unanswered -= 1
         if taken:
-            self._taken += 1
+            self._accepted += 1
         else:
             self._failed = True
             self.keys.clear()
         self.check()
 
     def give_up(self) -> None:
-        """Send no more: the link is gone."""
+        """Fail the backfill because the link is lost."""
         self._failed = True
         self.keys.clear()
         self.check()
 
     def check(self) -> None:
-        """Tell whoever waits, where all is sent and answered."""
+        """Call ``done`` if all keys are sent and answered."""
         if not self.keys and not self._unanswered:
-            done, self._done = self._done, _told
-            done(self._taken, not self._failed)
+            done, self._done = self._done, _noop
+            done(self._accepted, not self._failed)
 
 
-def _told(taken: int, complete: bool) -> None:
-    """Do nothing: whoever waited was told already."""
+def _noop(taken: int, complete: bool) -> None:
+    """Replaces ``done`` after its first call."""

@@ -1,4 +1,4 @@
-"""One answer for all records that a member has told of within some milliseconds: answers cost as much as what they answer."""
+"""Batches the acks for a member's record messages over a few milliseconds, since an ack costs as much as its message."""
 
 from __future__ import annotations
 
@@ -15,36 +15,36 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
 
 
-class _Joint(msgspec.Struct, eq=False):
-    """An answer that is yet to come."""
+class _PendingAck(msgspec.Struct, eq=False):
+    """A pending batched ack."""
 
-    until: float  # what comes later is the last that it answers, by the reactor's clock
-    numbers: list[int]  # of the requests that it answers
+    until: float  # the first request after this reactor time closes the batch
+    numbers: list[int]  # the request numbers to acknowledge
 
 
 class BatchedAcks:
-    """Answers that say that all was taken, each to several requests."""
+    """Sends one success response for several requests."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
-        self._open: dict[PeerLink, _Joint] = {}
-        # Lines on which compiled code gathers such answers.
+        self._open: dict[PeerLink, _PendingAck] = {}
+        # Connections on which the compiled core is collecting acks.
         self._watched: list[Any] = []
 
     def answer(self, link: PeerLink, number: int) -> None:
-        """Have the request of that number answered, which came over a link and was taken."""
+        """Add a successfully applied request to the link's pending ack."""
         now = self._clock.seconds()
-        joint = self._open.get(link)
-        if joint is None:
-            joint = self._open[link] = _Joint(now + ANSWERS_DELAY_SECONDS, [])
-            self._clock.callLater(JOINT_ANSWERS_SECONDS, self._end, link, joint)
-        joint.numbers.append(number)
-        if now >= joint.until or len(joint.numbers) >= JOINT_ANSWERS_COUNT:
-            # It leaves with what else this read makes.
+        pending = self._open.get(link)
+        if pending is None:
+            pending = self._open[link] = _PendingAck(now + ANSWERS_DELAY_SECONDS, [])
+            self._clock.callLater(JOINT_ANSWERS_SECONDS, self._end, link, pending)
+        pending.numbers.append(number)
+        if now >= pending.until or len(pending.numbers) >= JOINT_ANSWERS_COUNT:
+            # The ack goes out together with the other output of this read.
             self.end(link)
 
     def watch(self, line: Any) -> None:
-        """Have a line answer soon, if nothing that it sends takes its answer along."""
+        """Make a connection send its ack soon, unless outgoing traffic carries it first."""
         if not self._watched:
             self._clock.callLater(JOINT_ANSWERS_SECONDS, self._end_watch)
         self._watched.append(line)
@@ -58,20 +58,20 @@ class BatchedAcks:
                 self.watch(line)
 
     def end(self, link: PeerLink) -> None:
-        """Answer now what a link's peer has told of."""
+        """Send the link's pending ack now."""
         if link.line is not None:
             link.line.answer_taken()
-        joint = self._open.pop(link, None)
-        if joint is not None and not link.ended:
-            link.send(RecordsTaken(struct.pack(f">{len(joint.numbers)}I", *joint.numbers)))
+        pending = self._open.pop(link, None)
+        if pending is not None and not link.ended:
+            link.send(RecordsTaken(struct.pack(f">{len(pending.numbers)}I", *pending.numbers)))
 
-    def _end(self, link: PeerLink, joint: _Joint) -> None:
-        if self._open.get(link) is joint:
+    def _end(self, link: PeerLink, pending: _PendingAck) -> None:
+        if self._open.get(link) is pending:
             self.end(link)
 
 
 def handle_batched_acks(link: PeerLink, answer: RecordsTaken) -> None:
-    """Give all who have told of these records the answer that they were taken."""
+    """Complete each request listed in a batched ack with a success response."""
     numbers = answer.numbers
     for number in struct.unpack(f">{len(numbers) // 4}I", numbers[: len(numbers) & ~3]):
         link.exchanges.answer(number, DONE)

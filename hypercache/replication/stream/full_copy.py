@@ -1,4 +1,4 @@
-"""The full copy that a base peer gets: it knows no stamps and no digests, so it cannot say what it lacks."""
+"""Full copy for a base peer, which has no stamps or digests and so cannot report what it lacks."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 
 
 class FullCopy:
-    """Goes through the keys of all stores, slot by slot.
+    """Iterates over the keys of all stores, slot by slot.
 
     Attributes:
-        wanted: one is to begin.
-        begun: how many have begun.
+        wanted: whether a copy is scheduled.
+        begun: number of copies started.
     """
 
     __slots__ = ("_keys", "_owned", "_slots", "_store", "_stores", "begun", "wanted")
@@ -31,16 +31,16 @@ class FullCopy:
         self._store = ""
 
     def __bool__(self) -> bool:
-        """Say whether one is wanted or under way."""
+        """Return True if a copy is scheduled or in progress."""
         return bool(self.wanted or self._keys or self._slots or self._stores)
 
     def want(self, owned: Sequence[int] | None) -> None:
-        """Have one begin, of the slots whose place in ``owned`` is not 0; None for all."""
+        """Schedule a copy of the slots that are nonzero in ``owned``; None for all slots."""
         self._owned = owned
         self.wanted = True
 
     def begin(self, stores: Mapping[str, SourceStore]) -> None:
-        """Begin the one that is wanted; what was under way is part of it."""
+        """Start the scheduled copy. It supersedes any copy in progress."""
         self.wanted = False
         self.begun += 1
         self._keys.clear()
@@ -48,7 +48,7 @@ class FullCopy:
         self._stores = deque(stores)
 
     def next(self, stores: Mapping[str, SourceStore]) -> tuple[str, bytes] | None:
-        """Return the store and the next key, deleted ones too; None at the end."""
+        """Return the next (store, key), including deleted keys, or None at the end."""
         while not self._keys:
             if self._slots:
                 self._keys.extend(stores[self._store].slot_keys(self._slots.popleft()))

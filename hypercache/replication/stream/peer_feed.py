@@ -1,4 +1,4 @@
-"""One member's feed, the link that it goes over while there is one, and the stream of what goes beside the changes."""
+"""Connects a member's feed to its current link, and to a separate stream for background traffic."""
 
 from __future__ import annotations
 
@@ -28,18 +28,17 @@ _log = Logger()
 
 
 class PeerFeed:
-    """What one member is sent, and how.
+    """Sends one member's feed over its link.
 
     Args:
-        producer: an `IPushProducer`, told when the member or a stream to it takes more.
-        poke: has the replicator send soon.
-        settled: told of the feed when the member has taken something: there may be room for more.
+        producer: an `IPushProducer` that is resumed when the link or stream can accept more data.
+        poke: schedules a send by the replicator.
+        settled: called with the feed after each success response, which may have opened the window.
         now_ms: returns Unix milliseconds.
 
     Attributes:
-        node_id, feed: as given.
-        link: the link to it; None while it is away.
-        boot: the start of it that it was last linked in; 0 where it never was.
+        link: the link to the member; None while it is offline.
+        boot: the member's boot number when it was last connected; 0 if it never was.
     """
 
     def __init__(
@@ -60,23 +59,23 @@ class PeerFeed:
         self._poke = poke
         self._settled = settled
         self._now_ms = now_ms
-        # None while there is none, and where the link has none to give.
+        # None if there is no background traffic, or the link cannot open a stream.
         self._stream: Stream | None = None
         self._without_stream = False
 
     @property
     def usable(self) -> bool:
-        """Whether something can be sent to the member now."""
+        """Whether the link can accept data now."""
         return self.link is not None and self.link.usable and self.link.writable
 
     def follow(self, link: PeerLink) -> None:
-        """Send over a link from now on."""
+        """Start sending over a link."""
         self.link = link
         self.feed.framer.reference_to = link.kept.reference_to
         link.register_producer(self._producer)
 
     def leave(self) -> None:
-        """Send over the link no more."""
+        """Stop sending over the current link."""
         link, self.link = self.link, None
         self.feed.framer.reference_to = None
         if link is not None:
@@ -85,10 +84,10 @@ class PeerFeed:
         self._without_stream = False
 
     def send(self, stores: Mapping[str, Store], now_ms: int) -> bool:
-        """Send what may be sent now; return whether there is more that could be sent at once."""
+        """Send one slice of requests. Returns True if more could be sent immediately."""
         link, feed = self.link, self.feed
         assert link is not None
-        knew_oversized = feed.oversized
+        oversized_before = feed.oversized
         stream = self._stream_for(link) if feed.has_background else None
         more = False
         if feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
@@ -96,40 +95,40 @@ class PeerFeed:
             payloads = feed.produce(stores, now_ms, first, beside=stream is None)
             payloads += feed.next_prompt(stores, first + len(payloads))
             if payloads:
-                self._ask(link, first, payloads)
-            # A slice at a time, so that clients get their turn in between.
+                self._send_requests(link, first, payloads)
+            # One slice at a time, so that clients are served in between.
             more = link.writable and (feed.can_send_changes or (feed.can_send_background and stream is None))
         if stream is not None:
-            self._send_beside(stream, link, stores, now_ms)
-        if feed.oversized and not knew_oversized:
+            self._send_background(stream, link, stores, now_ms)
+        if feed.oversized and not oversized_before:
             _log.warn("a record is too large for a frame to {address}: it is left out", address=link.address)
         return more
 
     @property
     def is_steady(self) -> bool:
-        """Whether compiled code can tell the member of changes."""
+        """Whether the compiled core can send changes to this member."""
         link = self.link
         return link is not None and link.line is not None and not link.factory.settings.batch.delay and self.feed.is_steady
 
     @property
     def accepts_batches(self) -> bool:
-        """Whether the member can be told of records at once (`tell`)."""
+        """Whether `tell` may send a batch immediately."""
         return self.feed.accepts_batches and self.usable
 
     def tell(self, store: Store, told: EncodedRequest, run: KeyBatch, number: int, frame: bytes) -> None:
-        """Tell of some records, as other members are told by that frame; else as `hypercache.replication.stream.feed.Feed.tell`."""
+        """Send a batch that is already encoded as ``frame`` for several members. See `Feed.tell` for the other arguments."""
         link = self.link
         assert link is not None
         payloads = self.feed.tell(store, told, run, number)
         if len(payloads) > 1 or not link.takes_made(ReplicateData.TYPE, frame):
-            self._ask(link, number, payloads)
+            self._send_requests(link, number, payloads)
             return
         try:
             link.ask_made(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self.answered)
         except RequestError:
             self._failed(number)
 
-    def _ask(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
+    def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:
             link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.answered, stream)
         except RequestError as error:
@@ -138,7 +137,7 @@ class PeerFeed:
             _log.debug("nothing can be sent to {address}: {reason}", address=link.address, reason=error)
 
     def answered(self, number: int, answer: Message | RequestError) -> None:
-        """Take the member's answer to a request, or why there is none."""
+        """Handle the response to a request, or its failure."""
         if answer.__class__ is ReplicateResponse and answer.status == Status.SUCCESS:
             self.feed.acknowledged(number)
             self._settled(self.feed)
@@ -149,26 +148,26 @@ class PeerFeed:
             self._poke()
 
     def _failed(self, number: int) -> None:
-        """Take note that nobody knows what the member did with a request."""
+        """Handle a request whose outcome is unknown."""
         self.feed.answered(number, None, self._now_ms())
         self._poke()
 
-    # Beside the changes
+    # Background traffic
 
-    def _send_beside(self, stream: Stream, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> None:
-        """Send as much as the stream has room for; when there is more, the stream says so."""
+    def _send_background(self, stream: Stream, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> None:
+        """Send until the stream is full. The stream resumes the producer when it can accept more."""
         feed = self.feed
         while feed.can_send_background and not stream.full:
             number = link.factory.numbers.take(1)
             payload = feed.next_background(stores, now_ms, number, stream.stream_id)
             if payload is None:
                 break
-            self._ask(link, number, [payload], stream)
+            self._send_requests(link, number, [payload], stream)
         if not feed.has_background:
             self._end_stream()
 
     def _stream_for(self, link: PeerLink) -> Stream | None:
-        """Return the stream of what goes beside; None where it goes between all else: the link has no stream to give."""
+        """Return the background stream, or None if the link cannot open one and the traffic must be interleaved with changes."""
         if self._stream is None and not self._without_stream:
             try:
                 stream = link.open_stream()
@@ -181,7 +180,7 @@ class PeerFeed:
         return self._stream
 
     def _stream_ended(self, stream: Stream, code: int) -> None:
-        """Go on without a stream: the peer has given it up."""
+        """Continue without a stream if the peer has aborted it."""
         if code != FINISHED and stream is self._stream:
             self._stream = None
             self._without_stream = True

@@ -1,4 +1,4 @@
-"""Replication: every change goes to the nodes that hold its slot, and waits for those that are away."""
+"""Replicator: sends each change to the replicas of its slot, and queues it for replicas that are offline."""
 
 from __future__ import annotations
 
@@ -47,48 +47,47 @@ if COMPILED:
 
 _log = Logger()
 _IS_OVERFLOWED: Final = attrgetter("feed.overflowed")
-_NOTHING: Final[Mapping[bytes, Change]] = {}
+_EMPTY: Final[Mapping[bytes, Change]] = {}
 _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
 
 class Ring(Protocol):
-    """Who holds what; `hypercache.replication.ring_view.RingView` knows."""
+    """The slot assignment; see `hypercache.replication.ring_view.RingView`."""
 
     changed: list[Callable[[View, View], None]]
 
     @property
     def view(self) -> View:
-        """The ring as of now."""
+        """The current ring, excluding the nodes that this node suspects."""
         ...
 
     @property
     def committed(self) -> View:
-        """The ring as all agree on it, whomever this node suspects."""
+        """The committed ring, regardless of this node's suspicions."""
         ...
 
 
 @implementer(IReplicator, IPushProducer)
 class RingReplicator(Sink):
-    """Sends changes to the members that hold their slots; a base peer, which holds no slots, gets all of them.
+    """Sends changes to the members that hold their slots. A base peer holds no slots and gets all changes.
 
-    A member's feed is kept while it is away: what waits in it are the hints that it gets when it is back. Where that is too much,
-    or the member may have lost what it had, `meeting` has both synced.
+    A member's feed is kept while it is offline, and its queued keys are sent as hints when it returns. If the feed overflows or the
+    member may have lost its data, `meeting` starts a sync.
 
     Args:
-        make_feed: returns a new feed, told whether the peer is extended.
-        replicas: how many nodes hold a slot of a store that does not say so itself; 0 for as many as the ring's lists have.
-        skew_max_ms: a peer whose clock is further ahead than this is reported, in milliseconds.
-        tracer: knows which changes are traced; None where none are.
+        make_feed: creates a feed. Its argument says whether the peer is extended.
+        replicas: the default replication factor; 0 for the length of the ring's replica lists.
+        skew_max_ms: an error is logged for a peer whose clock is further ahead than this.
+        tracer: tracks which changes are traced; None if tracing is off.
 
     Attributes:
-        ring: as given.
-        traced: the changed keys that are traced.
-        met: called with the id of a member that is linked, before it is sent anything.
-        meeting: called with a member's id where it must be synced: ``meeting(node_id, known)``; ``known`` where the member has
-            not restarted, so that this node alone knows of it.
+        traced: the changed keys that have a trace.
+        met: called with a member's id when it connects, before anything is sent to it.
+        meeting: ``meeting(node_id, known)`` is called if a member needs a sync. ``known`` is True if the member has not restarted,
+            so that only this node knows of the need.
         parting: called with a member's id when its link is lost.
-        remote_eviction: evicts for members that have no room.
-        lost_ms: when a member of the ring was last gone, or back as another start, Unix milliseconds; 0 for never.
+        remote_eviction: evicts on behalf of members that are out of memory.
+        lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
     """
 
     def __init__(
@@ -106,9 +105,9 @@ class RingReplicator(Sink):
     ) -> None:
         self.ring = ring
         self.tracer = tracer
-        self.met: Callable[[int], None] = _nobody
-        self.meeting: Callable[[int, bool], None] = _no_meeting
-        self.parting: Callable[[int], None] = _nobody
+        self.met: Callable[[int], None] = _noop
+        self.meeting: Callable[[int, bool], None] = _no_sync
+        self.parting: Callable[[int], None] = _noop
         self._keyspace = keyspace
         self._changes = changes
         self._clock = clock
@@ -124,60 +123,60 @@ class RingReplicator(Sink):
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
         ring.changed.append(self._ring_changed)
         self.traced = TracedKeys() if tracer is None else tracer.changed
-        self._teller: Any = None
+        self._sender: Any = None
         if COMPILED:
-            self._teller = _compiled.Teller(
+            self._sender = _compiled.Teller(
                 keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, KeyBatch, Sent
             )
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
-        """What each member is sent, by its id."""
+        """The `PeerFeed` of each member, by node id."""
         return self._peers
 
     @property
     def feeds(self) -> Mapping[int, Feed]:
-        """The feed of each member, by its id."""
+        """The `Feed` of each member, by node id."""
         return {node_id: peer.feed for node_id, peer in self._peers.items()}
 
     def replicas_of(self, store: Store) -> int:
-        """Return how many nodes hold a slot of a store."""
+        """Return a store's replication factor."""
         return store.replicas or self._replicas or self.ring.view.table.length
 
     def link_to(self, node_id: int) -> PeerLink | None:
-        """Return the link to a member; None while it is away."""
+        """Return the link to a member, or None while it is offline."""
         peer = self._peers.get(node_id)
         return peer.link if peer is not None else None
 
     def activate(self) -> None:
-        """Note from now on what changes and what is deleted.
+        """Start journaling changes and deletions.
 
-        The first member has it done. A node that has had members before, or is about to join some, does it at its start: a
-        member that it meets later must not bring back what was deleted here meanwhile.
+        This happens when the first member connects. A node that has had members before, or is about to join a cluster, calls it at
+        startup, so that a member that connects later cannot resurrect keys deleted in the meantime.
         """
         if not self._active:
             self._active = True
             self._changes.add(self, received=False)
-            self._changes.awaited = self._awaits_turn
+            self._changes.awaited = self._has_work
             if self.tracer is not None:
                 self.tracer.replicates = True
 
-    def _awaits_turn(self) -> bool:
-        """Say whether there is something to do though nothing has changed: a traced change has ended, or somebody missed much."""
+    def _has_work(self) -> bool:
+        """Return True if there is work even without new changes: a traced change has completed, or a feed has overflowed."""
         return bool(self.traced.held) or any(map(_IS_OVERFLOWED, self._peers.values()))
 
-    # Members come and go
+    # Link events
 
     def link_up(self, link: PeerLink) -> None:
-        """Send a member what it missed, then every change; nothing to a member that keeps no data of its own."""
+        """Send a member the changes it missed, then all new ones. Members that store no data are ignored."""
         greeting = link.greeting
         if greeting is not None and greeting.node_type != NodeType.CACHE:
             return
-        # Until the first member there is nobody to tell, and nothing is noted.
+        # Journaling is off until the first member connects.
         self.activate()
         self._changes.drain(halves=False)
         if not link.extended:
-            # It knows no stamps, and says nothing of what it holds: it gets all of which this node is the primary.
+            # A base peer has no stamps and cannot report what it holds, so it gets a full copy of this node's primary slots.
             peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
             peer.follow(link)
             peer.feed.start_copy(self.ring.view.owned if self.ring.view.everyone() else None)
@@ -189,20 +188,20 @@ class RingReplicator(Sink):
         self._peers[link.node_id] = peer
         if greeting is not None:
             peer.feed.limit_frame(link.carries(ReplicateData.TYPE))
-            self._hear_clock(link, greeting.clock)
+            self._observe_clock(link, greeting.clock)
         same = peer.boot == link.boot
         if peer.boot and not same:
             self.lost_ms = self._now_ms()
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
-        peer.feed.send_floors(self._stores_told())
+        peer.feed.send_floors(self._replicated_stores())
         self.poke()
         if not same or peer.feed.overflowed:
             self.meeting(peer.node_id, same)
 
     def link_down(self, link: PeerLink) -> None:
-        """Keep what a member is to be sent until it is back; a base peer gets everything then."""
+        """Keep a member's feed until it returns. A base peer's feed is dropped, since it gets a full copy then."""
         peer = self._peers.get(link.node_id)
         if peer is None or peer.link is not link:
             return
@@ -215,7 +214,7 @@ class RingReplicator(Sink):
         self._check_in_sync()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Go on over another link to the same member: nothing was missed, and what was asked is answered over the old one."""
+        """Continue on a new link to the same member. Nothing was missed, and requests in flight complete on the old link."""
         peer = self._peers.get(new.node_id)
         if peer is None or peer.link is not old:
             self.link_up(new)
@@ -225,22 +224,22 @@ class RingReplicator(Sink):
         self.poke()
 
     def resumeProducing(self) -> None:
-        """Go on: a member reads again (`IPushProducer`)."""
+        """Resume sending, because a member reads again (`IPushProducer`)."""
         self.poke()
 
     def pauseProducing(self) -> None:
-        """Hold back: a member does not read; `poke` asks its link (`IPushProducer`)."""
+        """Do nothing: each send checks whether the link is writable (`IPushProducer`)."""
 
     def stopProducing(self) -> None:
-        """Nothing more can be sent to a member: its link is lost, and says so itself (`IPushProducer`)."""
+        """Do nothing: `link_down` reports the lost link (`IPushProducer`)."""
 
     def poke(self) -> None:
-        """Send what was written, at the end of this turn of the reactor."""
+        """Schedule a send for the end of this reactor iteration."""
         if self._active:
             self._changes.poke()
 
     def is_backlogged(self) -> bool:
-        """Say whether a member that is there has much to hear yet."""
+        """Return True if the outbox of a connected member is more than half full."""
         return any(peer.link is not None and peer.feed.outbox.is_backlogged for peer in self._peers.values())
 
     def is_half_written(self, store: Store, keys: Iterable[bytes]) -> bool:
@@ -248,7 +247,7 @@ class RingReplicator(Sink):
         return self._changes.script_suspended() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
 
     def flush(self) -> Deferred[None]:
-        """Return a Deferred that fires when every linked member has everything."""
+        """Return a Deferred that fires when every connected member has acknowledged all changes."""
         in_sync: Deferred[None] = Deferred()
         self._waiting.append(in_sync)
         self._changes.drain()
@@ -260,24 +259,25 @@ class RingReplicator(Sink):
 
     # Anti-entropy
 
-    def add_backfill(self, node_id: int, owed: Backfill) -> bool:
-        """Have a member sent records beside what changes; False where it is away."""
+    def add_backfill(self, node_id: int, backfill: Backfill) -> bool:
+        """Queue a backfill for a member. Returns False if it is offline."""
         peer = self._peers.get(node_id)
         if peer is None or peer.link is None:
             return False
-        peer.feed.add_backfill(owed)
+        peer.feed.add_backfill(backfill)
         self.poke()
         return True
 
     def evict_for(self, node_id: int, store: str, count: int) -> None:
-        """Evict so many records of a store of what a member holds: it has no room for as many."""
+        """Evict ``count`` records of a store from a member's slots, because it had no memory for that many."""
         self.remote_eviction.want(node_id, store, count)
         self.poke()
 
     def evict_for_keys(self, node_id: int, name: str, keys: Iterable[bytes]) -> None:
-        """Make a synced member room for some keys that it could not take, half at a time: it is tried again until all is in sync.
+        """Free memory on a syncing member for half of the keys that it refused. The sync retries until it succeeds.
 
-        By then it has heard of what went before, which it may not have now. Of slots that are another's that node does the same.
+        Only half, because by the next attempt the member has also received earlier evictions that it may lack now. Other primaries
+        do the same for their slots.
         """
         owned = self._keyspace.stores[name].owned
         own = sum(owned is None or owned[slot_of(key)] for key in keys)
@@ -285,32 +285,32 @@ class RingReplicator(Sink):
             self.evict_for(node_id, name, (own + 1) // 2)
 
     def send_floors(self, node_id: int) -> None:
-        """Have a member hear of the floors that it has not taken yet."""
+        """Send a member the floors that it has not acknowledged yet."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.feed.extended:
-            peer.feed.send_floors(self._stores_told())
+            peer.feed.send_floors(self._replicated_stores())
             self.poke()
 
-    def _stores_told(self) -> dict[str, Store]:
-        """Return the stores whose floors members are told; of level quorum there are none."""
+    def _replicated_stores(self) -> dict[str, Store]:
+        """Return the stores whose floors are replicated. Quorum stores have no floors to replicate."""
         return {name: store for name, store in self._keyspace.stores.items() if store.level != QUORUM}
 
-    # What has changed
+    # Changes
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Put changed keys into the outboxes of the members that hold them (`Sink`)."""
+        """Queue changed keys for the members that hold their slots (`Sink`)."""
         if store.level == QUORUM:
-            # `hypercache.replication.quorum.manager` sees to those.
+            # `hypercache.replication.quorum.manager` replicates these.
             return
-        whole = self._tell_compiled(store, whole)
+        whole = self._send_compiled(store, whole)
         if not (whole or deadlines):
             return
         view = self.ring.view
         count = self.replicas_of(store)
         name = store.name
-        alike = view.alike(count)
-        if alike is not None:
-            self._changed_for(alike, store, whole, deadlines)
+        shared = view.alike(count)
+        if shared is not None:
+            self._changed_for(shared, store, whole, deadlines)
         else:
             spread = _by_targets(view, count, whole)
             spread_deadlines = _by_targets(view, count, deadlines)
@@ -326,23 +326,23 @@ class RingReplicator(Sink):
     def _changed_for(
         self, targets: Replicas, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]
     ) -> None:
-        """Tell some members of changed keys: at once and all alike where that can be, else by their outboxes."""
+        """Send changed keys to some members: immediately in shared messages if possible, otherwise through their outboxes."""
         peers = [self._peer_of(node_id) for node_id in targets]
-        alike = (
+        shared = (
             [peer for peer in peers if peer.accepts_batches]
             if whole and store.conflict_resolver is None and not self.traced.held
             else []
         )
-        left = _tell_alike(alike, store, whole) if alike else whole
+        remaining = _send_shared(shared, store, whole) if shared else whole
         for peer in peers:
-            rest = left if peer in alike else whole
+            rest = remaining if peer in shared else whole
             if rest or deadlines:
                 peer.feed.changed(store.name, rest, deadlines)
 
     def plan_for(self, table: Any) -> Any:
-        """Return whom compiled code tells of a table's journal (`core/peers/change_sender.pxi`); None where more is to be done.
+        """Return the compiled core's plan for sending a table's journal (`core/peers/change_sender.pxi`), or None to use Python.
 
-        It holds until `Changes` is poked or drained, as it is for all that ends a member's steady state.
+        The plan is valid until `Changes` is poked or drained, which every event that ends a member's steady state does.
         """
         store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
         if store is None or store.level == QUORUM or self._waiting or not self._changes.is_sole_reader(self, store):
@@ -350,29 +350,29 @@ class RingReplicator(Sink):
         return self._plan_of(store)
 
     def _plan_of(self, store: Store) -> Any:
-        """Return whom compiled code tells of a store's changes; None unless all members are there, and steady."""
+        """Return the compiled core's send plan for a store, or None unless all members are connected and steady."""
         view, peers = self.ring.view, self._peers
         everyone = view.everyone()
         if not everyone or peers.keys() != set(everyone) or not all(peer.is_steady for peer in peers.values()):
             return None
-        listeners = {node_id: _compiled.Listener(self._teller, peers[node_id]) for node_id in everyone}
+        listeners = {node_id: _compiled.Listener(self._sender, peers[node_id]) for node_id in everyone}
         count = self.replicas_of(store)
         return _compiled.Plan(store, listeners, None if view.alike(count) else view.targets_by(count))
 
-    def _tell_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
-        """Have compiled code tell of changed keys, and of those to come where it can; return what is left."""
+    def _send_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
+        """Send changed keys through the compiled core, and let it send future ones if it can. Returns the unsent keys."""
         table: Any = store.table
-        if self._teller is None or type(table) is not _compiled.Table:
+        if self._sender is None or type(table) is not _compiled.Table:
             return whole
-        table.teller = self._teller
+        table.teller = self._sender
         plan = self._plan_of(store) if whole and store.conflict_resolver is None and not self.traced.held else None
         if plan is None:
             return whole
         change = next(iter(whole.values()))
-        return dict.fromkeys(self._teller.tell_keys(plan, table, list(whole), change), change)
+        return dict.fromkeys(self._sender.tell_keys(plan, table, list(whole), change), change)
 
     def flushing(self, store: Store) -> None:
-        """Have base peers, which know no floors, hear of each key (`Sink`)."""
+        """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
         change = Change(0, store.next_stamp(), store.floor)
         for peer in self._peers.values():
             feed = peer.feed
@@ -388,7 +388,7 @@ class RingReplicator(Sink):
                 )
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Tell the members of a flush that was made here; of others they hear from who made them (`Sink`)."""
+        """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
         view = self.ring.view
         if origin_of(floor) != view.own_id or store.level == QUORUM:
             return
@@ -399,7 +399,7 @@ class RingReplicator(Sink):
                 peer.feed.flushed(store.name)
 
     def on_iteration_end(self) -> None:
-        """Send to whoever takes it (`Sink`)."""
+        """Send to all members whose links can accept data (`Sink`)."""
         if self.traced.held:
             self.traced.take()
         now_ms = self._now_ms()
@@ -421,7 +421,7 @@ class RingReplicator(Sink):
             if feed.retry_at_ms:
                 retry_at_ms = min(retry_at_ms or feed.retry_at_ms, feed.retry_at_ms)
         if self.remote_eviction.is_due:
-            # Told with the next turn's changes, ahead of what was put off.
+            # The evictions are sent with the next iteration's changes, ahead of the retries.
             for node_id in self.remote_eviction.work() & self._peers.keys():
                 self._peers[node_id].feed.hurry(now_ms)
             more = True
@@ -431,7 +431,7 @@ class RingReplicator(Sink):
             self._retry = self._clock.callLater(max(0.001, (retry_at_ms - now_ms) / 1000), self.poke)
         self._check_in_sync()
 
-    # Inside
+    # Internals
 
     def _now_ms(self) -> int:
         return int(self._wall() * 1000)
@@ -443,19 +443,19 @@ class RingReplicator(Sink):
         return PeerFeed(node_id, feed, self, poke=self.poke, settled=self._settled, now_ms=self._now_ms)
 
     def _settled(self, feed: Feed) -> None:
-        """Go on where an answer that was as it should be lets something go on: a turn takes longer than the answer."""
+        """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
         if self._waiting or feed.holds is not None or feed.overflowed or not feed.is_idle:
             self.poke()
 
     def _peer_of(self, node_id: int) -> PeerFeed:
-        """Return what is for a member that holds slots; one that is away has a feed, too."""
+        """Return a member's `PeerFeed`, creating it if necessary, even if the member is offline."""
         peer = self._peers.get(node_id)
         if peer is None:
             peer = self._peers[node_id] = self._new_peer(node_id, extended=True)
         return peer
 
     def _ring_changed(self, old: View, new: View) -> None:
-        """Have each key looked at again before it is sent: its slot may have moved since it was noted."""
+        """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
         held = set(new.everyone())
         if not held.isdisjoint(old.live - new.live):
             self.lost_ms = self._now_ms()
@@ -465,21 +465,21 @@ class RingReplicator(Sink):
             if node_id not in held and peer.link is None:
                 del self._peers[node_id]
             elif not peer.feed.is_in_sync:
-                peer.feed.holds = partial(self._is_to_hear, node_id)
+                peer.feed.holds = partial(self._needs_key, node_id)
         self.poke()
 
-    def _is_to_hear(self, node_id: int, name: str, key: bytes) -> bool:
+    def _needs_key(self, node_id: int, name: str, key: bytes) -> bool:
         view = self.ring.view
         store = self._keyspace.stores[name]
         count = self.replicas_of(store)
         slot = slot_of(key)
         if node_id not in view.targets(slot, count):
             return False
-        # What is gone since this node gave the slot up is not deleted.
+        # A key that is missing because this node dropped its slot must not be replicated as a deletion.
         return view.holds(slot, count) or store.record(key) is not None or bool(store.tombstone(key))
 
     def _trace(self, store: Store, key: bytes, trace: Trace) -> None:
-        """Have the members that know traces hear whose change it is; a trace that may go no further ends here."""
+        """Attach a trace to the change for members that support tracing. A trace that may not propagate further ends here."""
         assert self.tracer is not None
         targets = self.ring.view.targets(slot_of(key), self.replicas_of(store))
         for peer in self._peers.values():
@@ -490,8 +490,8 @@ class RingReplicator(Sink):
                 except TraceLoopError:
                     return
 
-    def _hear_clock(self, link: PeerLink, hlc: int) -> None:
-        """Have every later stamp exceed the peer's clock (consistency.md, rule 7)."""
+    def _observe_clock(self, link: PeerLink, hlc: int) -> None:
+        """Make all future stamps exceed the peer's clock (consistency.md, rule 7)."""
         stamp = hlc << ORIGIN_BITS
         if is_too_far_ahead(stamp, self._now_ms(), self._skew_max_ms):
             ahead = (hlc >> 16) / 1000 - self._wall()
@@ -509,31 +509,31 @@ class RingReplicator(Sink):
                 each.callback(None)
 
 
-def _tell_alike(peers: Sequence[PeerFeed], store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
-    """Tell members that take runs of changed keys, each message to all of them; return those that are left for their outboxes."""
+def _send_shared(peers: Sequence[PeerFeed], store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
+    """Send changed keys in batches that all these members share. Returns the keys that must go through their outboxes."""
     change = next(iter(whole.values()))
     keys = list(whole)
-    left: list[bytes] = []
-    at = 0
+    remaining: list[bytes] = []
+    start = 0
     while True:
-        told, run, alone, at = tell_keys(store, keys, at, change)
-        left += alone
-        if run:
+        payload, batch, individual, start = tell_keys(store, keys, start, change)
+        remaining += individual
+        if batch:
             link = peers[0].link
             assert link is not None
-            # All links draw from the same numbers.
+            # All links share one sequence of request numbers.
             number = link.factory.numbers.take(2)
-            request = records_request(store.name, told, number)
-            frame, keys_told = encode_frames([(ReplicateData.TYPE, request.payload)]), KeyBatch(run, change)
+            request = records_request(store.name, payload, number)
+            frame, key_batch = encode_frames([(ReplicateData.TYPE, request.payload)]), KeyBatch(batch, change)
             for peer in peers:
-                peer.tell(store, request, keys_told, number, frame)
-        if at == len(keys) or not all(peer.accepts_batches for peer in peers):
+                peer.tell(store, request, key_batch, number, frame)
+        if start == len(keys) or not all(peer.accepts_batches for peer in peers):
             break
-    return dict.fromkeys(left + keys[at:], change) if left or at < len(keys) else _NOTHING
+    return dict.fromkeys(remaining + keys[start:], change) if remaining or start < len(keys) else _EMPTY
 
 
 def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> dict[Replicas, dict[bytes, Change]]:
-    """Sort changed keys by the nodes that must hear of them."""
+    """Group changed keys by their target nodes."""
     found: dict[Replicas, dict[bytes, Change]] = {}
     for key, change in keys.items():
         targets = view.targets(slot_of(key), count)
@@ -544,9 +544,9 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> dict[Re
     return found
 
 
-def _no_meeting(node_id: int, known: bool) -> None:
-    """Nobody brings members in sync."""
+def _no_sync(node_id: int, known: bool) -> None:
+    """Default `RingReplicator.meeting` callback that does nothing."""
 
 
-def _nobody(node_id: int) -> None:
-    """Nobody wants to know."""
+def _noop(node_id: int) -> None:
+    """Default callback that does nothing."""

@@ -1,7 +1,7 @@
-"""Members are synced: which slots differ is told by digests, and only what one of two lacks is sent.
+"""Anti-entropy: digests identify the slots that differ between two members, and only the missing records are sent.
 
-There is one mechanism for a new owner of slots, a member that returns, one whose hints were too many, and what a comparison in the
-background finds. It may be broken off at any time and begun again: what is in sync already is skipped.
+The same mechanism serves a new owner of slots, a returning member, a member whose hints overflowed, and background repair. A sync
+can be aborted and restarted at any time, because it skips the slots that are already in sync.
 """
 
 from __future__ import annotations
@@ -43,18 +43,18 @@ if TYPE_CHECKING:
 
 
 class AntiEntropy:
-    """Brings members in sync with this node, and answers those that ask for it.
+    """Starts syncs with members and serves their sync requests.
 
     Args:
-        rate: how many bytes a second may go to and fro for it; 0 for no limit.
+        rate: bandwidth limit for both directions together, in bytes per second; 0 for none.
 
     Attributes:
-        keyspace, replicator, clock: as given.
-        pace: how much may go.
-        slices: does the work, without holding up clients.
-        awaited: returns the slots that this node is to serve, and has yet to get from who did (`hypercache.slots.slots_in`).
-        records: how many records were sent to others, or came from them, for it.
-        jobs: the members that are being synced, each with what is under way.
+        pace: the rate limiter.
+        slices: runs the work in slices, so that clients are not blocked.
+        awaited: returns the slots that this node is to serve but has not yet received from their old primary, as a bit set
+            (`hypercache.slots.slots_in`).
+        records: number of records sent or received by syncs.
+        jobs: the running jobs by member.
     """
 
     def __init__(self, keyspace: Keyspace, replicator: RingReplicator, *, clock: Any, wall: Callable[[], float], rate: int) -> None:
@@ -68,13 +68,14 @@ class AntiEntropy:
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self._served: dict[int, int] = {}
-        self._meeting: set[int] = set()
-        # Members that were not told of some changes, and the ring then: another one may have taken slots from who was to tell them.
+        self._resyncing: set[int] = set()
+        # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
+        # slots.
         self._missed: dict[int, tuple[SlotTable, SlotTable | None]] = {}
         replicator.meeting = self.meet
-        replicator.parting = self._part
+        replicator.parting = self._abort_jobs
 
-    # Asking
+    # Starting syncs
 
     def sync(
         self,
@@ -85,38 +86,36 @@ class AntiEntropy:
         stores: Iterable[str] | None = None,
         urgent: bool = False,
     ) -> SyncJob:
-        """Make a member and this node hold the same, and know of the same deletions: each may come to speak for a slot.
+        """Sync records and tombstones with a member in both directions, since either may become a slot's primary.
 
         Args:
             node_id: the member.
-            slots: of which slots.
-            done: called once, with the job, and whether they are in sync; they are not where the member went away.
-            stores: of which stores; None for all that there may be.
-            urgent: whether clients wait for it: it takes no heed of the rate, and asks again at once.
+            slots: the slots to sync.
+            done: called once, with the job and whether it succeeded. It fails if the member disconnects.
+            stores: the stores to sync; None for all that may exist.
+            urgent: clients are waiting, so the job ignores the rate limit and retries immediately.
         """
         job = SyncJob(self, node_id, done, urgent=urgent)
         self.jobs.setdefault(node_id, []).append(job)
         job.compare(self.store_names() if stores is None else stores, slots)
         return job
 
-    def mend(self, node_id: int, places: Iterable[tuple[str, int]], done: Callable[[SyncJob, bool], None]) -> SyncJob:
-        """Make a member and this node hold the same of some slots that are known to differ: (store, slot) each."""
+    def mend(self, node_id: int, pairs: Iterable[tuple[str, int]], done: Callable[[SyncJob, bool], None]) -> SyncJob:
+        """Sync (store, slot) pairs that are known to differ with a member."""
         job = SyncJob(self, node_id, done)
         self.jobs.setdefault(node_id, []).append(job)
-        job.pull(places)
+        job.pull(pairs)
         return job
 
     def meet(self, node_id: int, known: bool) -> None:
-        """Level a member that may lack what it was told before, or that missed too much.
+        """Sync with a member that may have lost data or has missed too many changes.
 
-        Where both have to, one does: the one with the smaller id. A member that is about to come back (`View.syncing`) asks by
-        itself.
-
-        ``known``: this node alone knows that it must be.
+        If both nodes would start the sync, only the one with the smaller id does. A member that is catching up (`View.syncing`)
+        starts its own. ``known`` means that only this node knows that a sync is needed.
         """
         view = self.replicator.ring.view
         peer = self.replicator.peers.get(node_id)
-        if peer is None or node_id in self._meeting:
+        if peer is None or node_id in self._resyncing:
             return
         overflowed, peer.feed.overflowed = peer.feed.overflowed, False
         if overflowed:
@@ -127,11 +126,11 @@ class AntiEntropy:
             return
         slots = self._shared(node_id)
         if slots:
-            self._meeting.add(node_id)
-            self.sync(node_id, slots, self._met)
+            self._resyncing.add(node_id)
+            self.sync(node_id, slots, self._resync_done)
 
-    def _met(self, job: SyncJob, in_sync: bool) -> None:
-        self._meeting.discard(job.node_id)
+    def _resync_done(self, job: SyncJob, in_sync: bool) -> None:
+        self._resyncing.discard(job.node_id)
         if in_sync:
             view = self.replicator.ring.view
             if self._missed.get(job.node_id) == (view.table, view.pending):
@@ -139,107 +138,107 @@ class AntiEntropy:
         else:
             peer = self.replicator.peers.get(job.node_id)
             if peer is not None:
-                # When it is back, this begins again.
+                # This restarts the sync when the member reconnects.
                 peer.feed.overflowed = True
 
     def _shared(self, node_id: int) -> list[int]:
-        """Return the slots that a member and this node both hold, or are about to."""
+        """Return the slots that both this node and a member hold or are about to hold."""
         view = self.replicator.ring.view
         return list(slots_in(view.shared_with(node_id, view.table.length)))
 
     def has_missed(self, node_id: int) -> bool:
-        """Say whether a member may lack what it was to be told."""
-        return node_id in self._missed or node_id in self._meeting
+        """Return True if a member may have missed changes."""
+        return node_id in self._missed or node_id in self._resyncing
 
     def is_syncing(self, node_id: int) -> bool:
-        """Say whether a member is being synced."""
+        """Return True if a sync with the member is running."""
         return bool(self.jobs.get(node_id))
 
     def forget(self, job: SyncJob) -> None:
-        """Take note that a job is over."""
+        """Remove a finished job."""
         jobs = self.jobs.get(job.node_id, [])
         if job in jobs:
             jobs.remove(job)
             if not jobs:
                 del self.jobs[job.node_id]
 
-    def _part(self, node_id: int) -> None:
-        """End what is under way with a member that went away."""
+    def _abort_jobs(self, node_id: int) -> None:
+        """Abort the jobs with a member that has disconnected."""
         for job in list(self.jobs.get(node_id, ())):
             job.give_up()
 
     def store_names(self) -> list[str]:
-        """Return the stores that a member may have: those there are here, and those that SELECT makes."""
+        """Return the stores that a member may have: the local ones and those that SELECT creates on demand."""
         names = dict.fromkeys(store_name(index) for index in range(self.keyspace.databases))
         names.update(dict.fromkeys(self.keyspace.stores))
         return [name for name in names if (store := self.keyspace.stores.get(name)) is None or is_synced(store)]
 
     def keys_of(self, name: str, slots: Iterable[int], hashes: Collection[int] | None) -> list[bytes]:
-        """Return the keys of some slots with these hashes; None for all."""
+        """Return the keys in some slots that have one of these hashes; None selects all keys."""
         store = self._store(name)
         return [] if store is None else keys_of(store, slots, hashes)
 
     def slots_of(self, name: str) -> int:
-        """Return the slots of which something of a store is held (`hypercache.slots.slots_in`)."""
+        """Return the bit set of a store's slots that may hold records or tombstones (`hypercache.slots.slots_in`)."""
         store = self._store(name)
         return store.nonempty_slots() if store is not None else 0
 
     def digest_of(self, name: str, slot: int) -> int:
-        """Return the digest of a slot; of a store that is not there, that of nothing."""
+        """Return a slot's digest. A missing store counts as empty."""
         store = self._store(name)
         return store.slot_digest(slot) if store is not None else 0
 
     def arrived(self, size: int, count: int = 1) -> None:
-        """Note that records came that this node lacked. ``size`` is that of their keys and values, in bytes."""
+        """Account for received sync records. ``size`` is the total of their keys and values, in bytes."""
         self.records += count
         self.pace.spend(size)
 
-    # Answering
+    # Serving requests
 
     def take(self, applier: Applier, message: SlotRecords) -> Deferred[ReplicateResponse]:
-        """Take records that this node lacks, when it is their turn; who sends them waits for the answer."""
-        answer: Deferred[ReplicateResponse] = Deferred()
+        """Queue received records for the scheduler to apply. The sender waits for the response."""
+        result: Deferred[ReplicateResponse] = Deferred()
 
         def apply() -> int:
             records = message.records
             self.arrived(sum([len(each.key) + len(each.value) for each in records]), len(records))
-            answer.callback(applier.apply_records(message, int(self._wall() * 1000)))
+            result.callback(applier.apply_records(message, int(self._wall() * 1000)))
             return len(records)
 
         self.slices.add(apply)
-        return answer
+        return result
 
     def answer_digests(self, request: DigestRequest, settled: int, view: int | None) -> Message | Deferred[Message]:
-        """Say which slots differ.
+        """Report which slots differ.
 
         Args:
-            request: what a member holds.
-            settled: a stamp up to which all holders were in sync; 0 where that is not said.
-            view: the version of the ring that the member goes by.
+            request: the member's digests.
+            settled: a stamp up to which all replicas were in sync; 0 if unknown.
+            view: the member's ring version.
         """
-        if self._is_behind(view):
+        if self._has_older_ring(view):
             return GenericError(ErrorCode.STALE_RING, 0, "this node has not heard of that ring yet")
         store = self._store(request.store)
         if not request.slots:
-            # Of what is on its way here something may come yet: who asks is to look into it.
-            shown = self.slots_of(request.store) | (self.awaited() if store is not None else 0)
-            return DigestResponse(shown.to_bytes(SLOTS) if shown else b"")
+            # Include slots that are still being handed over: they may yet get data, so the requester must check them.
+            nonempty = self.slots_of(request.store) | (self.awaited() if store is not None else 0)
+            return DigestResponse(nonempty.to_bytes(SLOTS) if nonempty else b"")
         if self._is_awaited(request.slots):
             return GenericError(ErrorCode.STALE_RING, 0, "these slots are on their way here")
         if store is None:
             return DigestResponse(bytes([bool(each.digest) for each in request.slots]))
-        answer: Deferred[Message] = Deferred()
-        buried = frozenset(store.tombstone_slots()) if request.deletions else frozenset()
-        self.slices.add(partial(self._compare_some, store, request.slots, settled, buried, bytearray(), answer))
-        return answer
+        result: Deferred[Message] = Deferred()
+        tombstone_slots = frozenset(store.tombstone_slots()) if request.deletions else frozenset()
+        self.slices.add(partial(self._compare_some, store, request.slots, settled, tombstone_slots, bytearray(), result))
+        return result
 
     def answer_joint(self, request: JointDigest, settled: int, view: int | None) -> Message:
-        """Say whether slots differ, at once: where much has changed in them they count as different, and are compared one by one.
+        """Report immediately whether any slot differs. Slots with too many changes count as different and are compared singly.
 
-        The arguments are as of `answer_digests`.
+        The arguments are those of `answer_digests`.
         """
         slots = numbers_in(request.slots)
-        if self._is_behind(view) or max(slots, default=0) >= SLOTS or self.awaited():
+        if self._has_older_ring(view) or max(slots, default=0) >= SLOTS or self.awaited():
             return DigestResponse(b"\1")
         store = self._store(request.store)
         digest = 0 if store is None else store.joint_digest(slots, REPAIR_RECORDS_COUNT)
@@ -255,36 +254,36 @@ class AntiEntropy:
         store: Store,
         slots: Sequence[SlotDigest],
         settled: int,
-        buried: Collection[int],
+        tombstone_slots: Collection[int],
         differing: bytearray,
-        answer: Deferred[Message],
+        result: Deferred[Message],
     ) -> int:
-        """Compare some of the slots that a member has asked about, behind those that were."""
-        looked = 0
+        """Compare the next slice of a request's slots."""
+        checked = 0
         for each in slots[len(differing) :]:
             slot = each.slot
             if slot >= SLOTS:
                 differing.append(0)
                 continue
-            looked += store.count_in_slot(slot)
+            checked += store.count_in_slot(slot)
             same = store.slot_digest(slot) == each.digest
             if same and settled:
                 settle(store, slot, settled)
-            differing.append(not same or slot in buried)
-            if looked >= READS_PER_WRITE * ANTI_ENTROPY_SLICE_COUNT:
+            differing.append(not same or slot in tombstone_slots)
+            if checked >= READS_PER_WRITE * ANTI_ENTROPY_SLICE_COUNT:
                 break
         if len(differing) < len(slots):
-            self.slices.add(partial(self._compare_some, store, slots, settled, buried, differing, answer))
+            self.slices.add(partial(self._compare_some, store, slots, settled, tombstone_slots, differing, result))
         else:
-            answer.callback(DigestResponse(bytes(differing)))
-        return looked // READS_PER_WRITE
+            result.callback(DigestResponse(bytes(differing)))
+        return checked // READS_PER_WRITE
 
     def answer_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
-        """Send a member what it lacks of some slots; the answer says what this node lacks.
+        """Send a member the records it lacks in some slots. The response lists the records that this node lacks.
 
-        ``view`` is the version of the ring that it goes by.
+        ``view`` is the member's ring version.
         """
-        if self._is_behind(view):
+        if self._has_older_ring(view):
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
         if max([each.slot for each in request.slots], default=SLOTS) >= SLOTS:
             return SlotPullResponse(Status.ERROR, ErrorCode.MALFORMED_MESSAGE & 0xFF, 0, False, ())
@@ -298,44 +297,44 @@ class AntiEntropy:
         if store is None:
             return SlotPullResponse(Status.SUCCESS, 0, 0, bool(request.records), ())
         self._served[node_id] = served + 1
-        answer: Deferred[SlotPullResponse] = Deferred()
+        result: Deferred[SlotPullResponse] = Deferred()
 
-        def told(response: SlotPullResponse) -> None:
+        def respond(response: SlotPullResponse) -> None:
             self._served[node_id] -= 1
-            answer.callback(response)
+            result.callback(response)
 
-        self.slices.add(lambda: self._ship(node_id, store, request, told))
-        return answer
+        self.slices.add(lambda: self._serve_pull(node_id, store, request, respond))
+        return result
 
-    def _ship(self, node_id: int, store: Store, request: SlotPull, told: Callable[[SlotPullResponse], None]) -> int:
-        """Send a member what it lacks, then tell it what this node lacks."""
+    def _serve_pull(self, node_id: int, store: Store, request: SlotPull, respond: Callable[[SlotPullResponse], None]) -> int:
+        """Send a member the records it lacks, then respond with those that this node lacks."""
         link = self.replicator.link_to(node_id)
         if link is None:
-            told(SlotPullResponse(Status.RETRY_LATER, 0, 0, False, ()))
+            respond(SlotPullResponse(Status.RETRY_LATER, 0, 0, False, ()))
             return 0
         slots = [each.slot for each in request.slots]
         held = summary(store, slots)
         difference = compare(held, request.records, store.floor)
         everything, wanted = wanted_records(difference.wanted, link.longest[SlotPullResponse.TYPE])
-        owed = keys_of(store, slots, difference.owed)
+        to_send = keys_of(store, slots, difference.owed)
 
         def sent(count: int, complete: bool) -> None:
             self.records += count
             status = Status.SUCCESS if complete else Status.RETRY_LATER
-            told(SlotPullResponse(status, 0, count, everything, wanted))
+            respond(SlotPullResponse(status, 0, count, everything, wanted))
 
-        if owed:
-            RecordTransfer(self, node_id, store.name, owed, sent)
+        if to_send:
+            RecordTransfer(self, node_id, store.name, to_send, sent)
         else:
             sent(0, True)
         return (len(held) + len(request.records)) // READS_PER_WRITE
 
-    def _is_behind(self, view: int | None) -> bool:
-        """Say whether a member goes by a ring that this node has not heard of: it might not tell the member of changes yet."""
+    def _has_older_ring(self, view: int | None) -> bool:
+        """Return True if a member has a newer ring than this node, which may then not be replicating to it yet."""
         return view is not None and view > self.replicator.ring.view.version
 
     def _is_awaited(self, slots: Iterable[SlotDigest] | Iterable[PulledSlot]) -> bool:
-        """Say whether some slots have yet to come here: who took what is here for all would never hear of the rest."""
+        """Return True if a slot is still being handed over to this node. A sync now would permanently miss the rest of it."""
         awaited = self.awaited()
         return bool(awaited) and bool(awaited & flags_of(each.slot for each in slots if each.slot < SLOTS))
 
@@ -345,17 +344,17 @@ class AntiEntropy:
 
 
 def _none() -> int:
-    """No slots are awaited."""
+    """Default `AntiEntropy.awaited` callback: no slots."""
     return 0
 
 
 def is_synced(store: Store) -> bool:
-    """Say whether a store is synced here: those of a log, and of level quorum, see to it themselves."""
+    """Return True if anti-entropy covers a store. Raft and quorum stores have their own synchronization."""
     return store.log is None and store.level != QUORUM
 
 
 def settle(store: Store, slot: int, stamp: int) -> None:
-    """Forget the deletions of a slot that are so old; all its holders were in sync up to that stamp."""
+    """Drop a slot's tombstones at or below ``stamp``, up to which all its replicas were in sync."""
     if store.tombstones:
         store.slot_in_sync(slot, stamp)
         store.collect_slot(slot, stamp)

@@ -1,9 +1,8 @@
-"""What this node must get in sync before it may speak for its slots: after a start, and for what a plan gives it.
+"""Catch-up: syncs the slots that this node needs before it may be their primary, after a start or in a rebalancing plan.
 
-A node that returns takes writes, but is no primary until it is in sync (consistency.md, rule 6). What it lacks comes from the
-acting primary of each slot, by `hypercache.replication.sync.anti_entropy`. From then on it is told every change; so the slots of
-which it
-becomes the primary later pass to it without being compared again (`hypercache.replication.sync.handover`).
+A returning node receives writes, but is not a primary until it is in sync (consistency.md, rule 6). It gets the missing records
+from each slot's acting primary, through `hypercache.replication.sync.anti_entropy`. From then on it receives every change, so slots
+whose primary it later becomes are handed over without another comparison (`hypercache.replication.sync.handover`).
 
 If no replica of a slot is in sync, the acting primary may be empty. The slot is then compared with every reachable replica.
 """
@@ -31,19 +30,19 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _SLOTS_AT_ONCE: Final = 4096
-"""So many slots are one piece of work: it is done again as a whole when the member that they come from goes away."""
+"""Slots per sync job. The whole job is repeated if its source disconnects."""
 
 
-class _Seen(NamedTuple):
-    """What was looked at."""
+class _Inputs(NamedTuple):
+    """The inputs of the last check."""
 
     view: View
     agreed: View
     syncing: bool
-    unsynced: frozenset[int]  # the other nodes that are there and not in sync
+    unsynced: frozenset[int]  # other nodes that are up but not in sync
 
-    def is_as(self, other: _Seen) -> bool:
-        """Say whether all that matters here is as it was."""
+    def is_as(self, other: _Inputs) -> bool:
+        """Return True if nothing relevant to catch-up has changed."""
         view, before = self.view, other.view
         return (
             (self.syncing, self.unsynced) == (other.syncing, other.unsynced)
@@ -55,29 +54,29 @@ class _Seen(NamedTuple):
 
 
 class CatchUp:
-    """The slots of this node that are not in sync yet, and what is done about them.
+    """Tracks and syncs the slots of this node that are not in sync yet.
 
     Attributes:
-        on_in_sync: called when this node, which was not in sync since its start, is.
+        on_in_sync: called when this node has caught up after its start.
     """
 
     def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any) -> None:
-        self.on_in_sync: Callable[[], None] = _nobody
+        self.on_in_sync: Callable[[], None] = _noop
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._clock = clock
         self._started = False
         self._syncing = False
-        # All slots here are numbers (`hypercache.slots.slots_in`). What a plan gives this node: slots, or their primacy.
+        # All slot sets here are bit sets (`hypercache.slots.slots_in`). These are the slots that a plan gives this node, as a
+        # replica or as the primary.
         self._gained = 0
-        # What it holds or is to hold.
+        # The slots that it holds or is about to hold.
         self._kept = 0
-        # What was looked at last.
-        self._seen: _Seen | None = None
-        # By source, the slots that are yet to be compared with it, and those of them that are being compared.
+        self._inputs: _Inputs | None = None
+        # By source: the slots still to compare with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
-        self._asked: dict[int, int] = {}
-        # By node, the slots that were in sync with it, of those compared since they came; `NOBODY` where there was no other.
+        self._in_flight: dict[int, int] = {}
+        # By node: the slots synced with it since this node got them. `NOBODY` has the slots without another replica.
         self._in_sync: dict[int, int] = {}
         # The slots of which no replica is in sync.
         self._orphans = 0
@@ -87,34 +86,34 @@ class CatchUp:
         ring.changed.append(self._ring_changed)
 
     def start(self) -> None:
-        """Begin: the ring is known, or will be."""
+        """Start catching up. The ring may still be unknown."""
         self._started = True
         self._look(self._ring.view)
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Stop catching up."""
         self._started = False
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether this start of the node holds all that the ring in force gives it."""
+        """Whether this boot has all data that the active ring assigns to it."""
         return self._started and (not self._syncing or not any(slots & ~self._gained for slots in self._missing.values()))
 
-    is_level = is_in_sync  # as earlier releases called it
+    is_level = is_in_sync  # the name used by earlier releases
 
     @property
     def behind(self) -> int:
-        """How many slots are not in sync yet."""
+        """Number of slots not yet in sync."""
         return self._all_missing().bit_count()
 
     def slots_synced_with(self, node_id: int) -> int:
-        """Return the slots of which this node got all that a member, their primary then, held; it is told every change since."""
+        """Return the slots fully synced from a member while it was their primary. All later changes were replicated here."""
         return self._in_sync.get(node_id, 0)
 
     def progress(self) -> tuple[int, int, int, int]:
-        """Return how far this node is with the slots that a plan gives it: those in sync, all, the records and bytes so far."""
+        """Return the progress on a plan's slots: (slots in sync, total slots, records so far, bytes so far)."""
         anti_entropy = self._anti_entropy
         gained = self._gained
         return (
@@ -124,7 +123,7 @@ class CatchUp:
             anti_entropy.pace.spent_bytes - self._bytes_before,
         )
 
-    # Inside
+    # Internals
 
     def _all_missing(self) -> int:
         return reduce(or_, self._missing.values(), 0)
@@ -134,16 +133,16 @@ class CatchUp:
             self._look(new)
 
     def _look(self, view: View) -> None:
-        """See what a view gives this node."""
-        # Who was held for dead has as much to catch up before anybody says that it is back.
+        """Recompute the missing slots for a view and request them."""
+        # A node that was declared down must catch up even before the cluster marks it as up again.
         agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
         syncing = view.own_id not in agreed.live
         # A node that is linked again counts before the cluster has marked it as up.
         unsynced = frozenset(node for node in set(agreed.everyone()) - agreed.live if node in agreed.syncing or link_to(node))
-        seen = _Seen(view, agreed, syncing, unsynced)
-        before, self._seen = self._seen, seen
-        if before is not None and seen.is_as(before):
-            self._ask()
+        inputs = _Inputs(view, agreed, syncing, unsynced)
+        before, self._inputs = self._inputs, inputs
+        if before is not None and inputs.is_as(before):
+            self._request_missing()
             return
         length = view.table.length
         held, kept = view.has(length), view.held_by(length)
@@ -151,7 +150,7 @@ class CatchUp:
         lost, self._kept = self._kept & ~kept, kept
         orphans = agreed.served_by(agreed.syncing | {NOBODY})
         # A replica that got in sync meanwhile may have received more since this node compared with it.
-        self._forget_moved(before, seen, lost | self._orphans & ~orphans & self._all_missing())
+        self._forget_moved(before, inputs, lost | self._orphans & ~orphans & self._all_missing())
         self._orphans = orphans
         in_sync = self._in_sync
         if syncing and not self._syncing:
@@ -167,37 +166,37 @@ class CatchUp:
         for slots in in_sync.values():
             missing &= ~slots
         self._missing = self._by_source(view, missing)
-        # No other replica lives: nobody has more.
+        # No other replica is up, so no node has more data.
         in_sync[NOBODY] = in_sync.get(NOBODY, 0) | self._missing.pop(NOBODY, 0)
         for node_id in sorted(unsynced) if wanted & orphans else ():
             if slots := wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0):
                 self._missing[node_id] = self._missing.get(node_id, 0) | slots
-        self._ask()
+        self._request_missing()
 
-    def _forget_moved(self, before: _Seen | None, now: _Seen, lost: int) -> None:
-        """Compare anew what another node speaks for by now: it may have more. What was given up has missed changes meanwhile."""
+    def _forget_moved(self, before: _Inputs | None, now: _Inputs, lost: int) -> None:
+        """Invalidate the sync of slots with a new primary, which may have more data, and of dropped slots, which missed changes."""
         moved = 0
         if before is not None:
             moved = moved_slots(before.view, now.view)
             if now.agreed is not now.view or before.agreed is not before.view:
                 moved |= moved_slots(before.agreed, now.agreed)
-        for source in self._asked:
-            # A plan that is given up and begins anew finds the comparison of the one before under way.
-            self._asked[source] &= ~(moved | lost)
+        for source in self._in_flight:
+            # If a plan is aborted and restarted, a comparison for the previous plan may still be running.
+            self._in_flight[source] &= ~(moved | lost)
         for node_id, slots in self._in_sync.items():
-            # Of those that it speaks for yet, or again, it has no more.
-            gone = slots & moved and slots & moved & ~now.view.served_by((node_id,))
-            if gone and now.agreed is now.view:
-                # Where this node is the primary, or nobody is, no other one has more.
-                gone &= ~now.view.served_by((NOBODY, now.view.own_id))
-            elif gone:
-                gone = flags_of(slot for slot in slots_in(gone) if self._source(slot) not in (NOBODY, node_id))
-            self._in_sync[node_id] = slots & ~(gone | lost)
+            # Slots for which that node is still, or again, the primary stay in sync.
+            invalid = slots & moved and slots & moved & ~now.view.served_by((node_id,))
+            if invalid and now.agreed is now.view:
+                # If this node is the primary, or there is none, no other node has more data.
+                invalid &= ~now.view.served_by((NOBODY, now.view.own_id))
+            elif invalid:
+                invalid = flags_of(slot for slot in slots_in(invalid) if self._source(slot) not in (NOBODY, node_id))
+            self._in_sync[node_id] = slots & ~(invalid | lost)
 
     def _by_source(self, view: View, slots: int) -> dict[int, int]:
-        """Sort slots by who has all of them."""
+        """Group slots by the node that has their complete data."""
         found = view.by_primary(slots)
-        # Whom this node alone does not hear may live, and have more.
+        # A node that only this node suspects may be up and have more data.
         unclear = found.pop(NOBODY, 0) | found.pop(view.own_id, 0)
         for node_id, some in self._ring.committed.by_primary(unclear).items():
             source = NOBODY if node_id == view.own_id else node_id
@@ -205,46 +204,46 @@ class CatchUp:
         return found
 
     def _source(self, slot: int) -> int:
-        """Return who has all of a slot: its acting primary, where that is another node; else `NOBODY`."""
+        """Return the node with a slot's complete data: its acting primary if that is another node, otherwise `NOBODY`."""
         own = self._ring.view.own_id
-        # Whom this node alone does not hear may live, and have more.
+        # A node that only this node suspects may be up and have more data.
         for view in (self._ring.view, self._ring.committed):
             primary = view.primaries[slot]
             if primary not in (NOBODY, own):
                 return primary
         return NOBODY
 
-    def _ask(self) -> None:
-        """Ask the acting primaries for what is missing, one piece of work each."""
+    def _request_missing(self) -> None:
+        """Start one sync job for the missing slots with each acting primary."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
         if not self._started:
             return
         for source, slots in self._missing.items():
-            if source not in self._asked and self._anti_entropy.replicator.link_to(source) is not None:
+            if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
                 some = list(islice(slots_in(slots), _SLOTS_AT_ONCE))
-                self._asked[source] = flags_of(some)
-                self._anti_entropy.sync(source, some, self._told)
+                self._in_flight[source] = flags_of(some)
+                self._anti_entropy.sync(source, some, self._job_done)
         if self._missing:
-            # A source that is away, or whose piece of work failed, is asked again.
+            # Retry sources that are offline or whose job failed.
             self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._look(self._ring.view))
         elif self._syncing and self._kept and not self._reported:
             self._reported = True
             _log.info("this node holds all that the ring gives it")
             self.on_in_sync()
 
-    def _told(self, job: SyncJob, in_sync: bool) -> None:
+    def _job_done(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
-        asked = self._asked.pop(source, 0)
+        requested = self._in_flight.pop(source, 0)
         missing = self._missing.get(source, 0)
         if in_sync and missing:
-            self._in_sync[source] = self._in_sync.get(source, 0) | missing & asked
-            self._missing[source] = missing & ~asked
+            self._in_sync[source] = self._in_sync.get(source, 0) | missing & requested
+            self._missing[source] = missing & ~requested
             if not self._missing[source]:
                 del self._missing[source]
-            self._ask()
+            self._request_missing()
 
 
-def _nobody() -> None:
-    """Nobody wants to know."""
+def _noop() -> None:
+    """Default callback that does nothing."""

@@ -1,6 +1,6 @@
-"""How two holders of a slot become in sync: each tells what it holds as (hash of the key, stamp), and sends what the other lacks.
+"""Slot diff: two replicas exchange (key hash, stamp) pairs, and each sends the records that the other lacks.
 
-Deleted keys count like others, by their tombstones: so an older copy of a key that was deleted goes, and does not come back.
+Tombstones take part like records, so an older copy of a deleted key is removed rather than resurrected.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
 KNOWN_RECORD_BYTES: Final = 24
-"""What one takes in a SlotPull."""
+"""Encoded size of one entry in a SlotPull."""
 
 _WANTED_RECORD_BYTES: Final = 8
-_ANSWER_BYTES: Final = 64
-"""What a SlotPullResponse takes besides, at most."""
+_RESPONSE_BYTES: Final = 64
+"""Maximum size of a SlotPullResponse, excluding its entries."""
 
 
 class SlottedStore(Protocol):
-    """What anti-entropy needs of a store; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that anti-entropy uses."""
 
     floor: int
 
@@ -36,16 +36,16 @@ class SlottedStore(Protocol):
         ...
 
     def slot_keys(self, slot: int) -> list[bytes]:
-        """Return the keys of a slot, deleted ones too."""
+        """Return the keys of a slot, including deleted ones."""
         ...
 
 
 class Difference(NamedTuple):
-    """What two summaries do not have in common, by the hashes of the keys.
+    """The difference between two summaries, as key hashes.
 
     Attributes:
-        owed: what is held here and not there, or later here.
-        wanted: what is held there and not here, or later there.
+        owed: keys that are missing or older on the peer.
+        wanted: keys that are missing or older here.
     """
 
     owed: set[int]
@@ -58,19 +58,19 @@ def summary(store: SlottedStore, slots: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def known_records(store: SlottedStore | None, slots: Iterable[int]) -> tuple[KnownRecord, ...]:
-    """Return what is held of some slots, as a SlotPull says it; nothing where there is no such store."""
+    """Return the summary of some slots as SlotPull entries; empty if the store does not exist."""
     if store is None:
         return ()
     return tuple([KnownRecord(key_hash, *halves(stamp)) for key_hash, stamp in summary(store, slots)])
 
 
 def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor: int) -> Difference:
-    """Return what each of two nodes lacks.
+    """Return the keys that each of two nodes lacks.
 
     Args:
-        held: what is held here: (hash, stamp).
-        told: what the other holds.
-        floor: what is at or under this stamp does not exist.
+        held: the local (hash, stamp) pairs.
+        told: the peer's entries.
+        floor: entries at or below this stamp are ignored.
     """
     ours = dict(held)
     theirs = {each.key_hash: joined(each.hlc, each.origin) for each in told}
@@ -78,17 +78,17 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
 
 
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:
-    """Return what a SlotPullResponse says of what is wanted: whether that is everything, or else which.
+    """Return the SlotPullResponse fields for the wanted keys: a flag for "everything", or else the list.
 
-    ``wanted`` has the hashes of the keys; the answer may have ``longest`` bytes.
+    ``wanted`` holds the key hashes. ``longest`` is the maximum response size in bytes.
     """
-    if len(wanted) > min(ANTI_ENTROPY_WANTED_MAX_COUNT, (longest - _ANSWER_BYTES) // _WANTED_RECORD_BYTES):
+    if len(wanted) > min(ANTI_ENTROPY_WANTED_MAX_COUNT, (longest - _RESPONSE_BYTES) // _WANTED_RECORD_BYTES):
         return True, ()
     return False, tuple([WantedRecord(key_hash) for key_hash in wanted])
 
 
 def keys_of(store: SlottedStore, slots: Iterable[int], hashes: Collection[int] | None) -> list[bytes]:
-    """Return the keys of some slots that have these hashes; None for all."""
+    """Return the keys in some slots that have one of these hashes; None selects all keys."""
     if hashes is None:
         return list(chain.from_iterable(map(store.slot_keys, slots)))
     if not hashes:

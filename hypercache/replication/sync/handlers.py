@@ -22,23 +22,23 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class SyncHandler:
-    """Answers one type of message; to members alone, since it is about keys that are theirs too."""
+    """Handles one message type. Only members are served, since only they share keys with this node."""
 
     requires_auth = True
 
-    def __init__(self, request: type[Message], answer: Callable[[PeerContext, Any], Any]) -> None:
+    def __init__(self, request: type[Message], respond: Callable[[PeerContext, Any], Any]) -> None:
         self.message_type = request.TYPE
-        self._answer = answer
+        self._answer = respond
 
     def handle(self, context: PeerContext, message: Message) -> Any:
-        """Answer a member."""
+        """Handle a member's message."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are synced")
         return self._answer(context, message)
 
 
 def sync_handlers(anti_entropy: AntiEntropy, applier: Applier, source: HandoverSource) -> list[SyncHandler]:
-    """Return the handlers of a node."""
+    """Return all sync handlers of a node."""
     return [
         SyncHandler(DigestRequest, lambda context, message: anti_entropy.answer_digests(message, context.stamp, _view(context))),
         SyncHandler(JointDigest, lambda context, message: anti_entropy.answer_joint(message, context.stamp, _view(context))),

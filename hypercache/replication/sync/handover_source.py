@@ -1,4 +1,4 @@
-"""What a node owes to who follows it as the primary of slots: the word that it has been told every change (`handover`)."""
+"""The old primary's side of a handover: confirms to the new primary that it has been sent every change."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ if TYPE_CHECKING:
     from hypercache.ring import View
     from hypercache.wire import Message
 
-_TELL_SECONDS: Final = 0.25
-"""A member that takes no more after so long has the slots compared instead."""
+_DRAIN_SECONDS: Final = 0.25
+"""If the feed has not drained after this time, the member compares the slots instead."""
 
-_LOOK_SECONDS: Final = 0.001
+_POLL_SECONDS: Final = 0.001
 
 
 class HandoverSource:
-    """Answers HandoverRequest."""
+    """Handles HandoverRequest."""
 
     def __init__(self, ring: Ring, changes: Changes, anti_entropy: AntiEntropy, *, clock: Any) -> None:
         self._ring = ring
         self._changes = changes
         self._anti_entropy = anti_entropy
         self._clock = clock
-        # Members that go by a ring of which this node has not heard yet: its version, and their answer.
+        # Requests that name a ring this node has not applied yet, by member: the ring version and the pending response.
         self._early: dict[int, tuple[int, Deferred[Message]]] = {}
         ring.changed.append(self._ring_changed)
 
     def answer(self, node_id: int, version: int) -> Deferred[Message]:
-        """Tell a member when it has been sent all that this node took.
+        """Respond once the member has been sent all writes that this node accepted.
 
         Args:
             node_id: the member.
-            version: that of the ring that it goes by: from when on this node hears of it, it takes nothing more.
+            version: the member's ring version. After applying it, this node accepts no more writes for the moved slots.
         """
         answer: Deferred[Message] = Deferred()
         if version > self._ring.view.version:
@@ -52,7 +52,7 @@ class HandoverSource:
         return answer
 
     def _give_up(self, node_id: int, only: Deferred[Message] | None = None) -> None:
-        """Have a member ask again: this node hears of no new ring, or the member has asked again by now."""
+        """Fail a waiting request so that the member retries: the ring did not arrive in time, or a newer request replaces it."""
         _, answer = self._early.get(node_id, (0, None))
         if answer is not None and only in (None, answer):
             del self._early[node_id]
@@ -62,20 +62,20 @@ class HandoverSource:
         for node_id, (version, answer) in list(self._early.items()):
             if version <= new.version:
                 del self._early[node_id]
-                # Others are yet to hear of the new ring in this turn: after that nothing more is taken.
+                # Other components apply the new ring later in this iteration. Only after that are no more writes accepted.
                 self._clock.callLater(0, self._begin, node_id, answer)
 
     def _begin(self, node_id: int, answer: Deferred[Message]) -> None:
         if self._changes.script_suspended():
-            self._clock.callLater(_LOOK_SECONDS, self._begin, node_id, answer)
+            self._clock.callLater(_POLL_SECONDS, self._begin, node_id, answer)
             return
-        # What was taken until now is put into the feed.
+        # Move the writes accepted so far into the feed.
         self._changes.drain()
         self._changes.poke()
-        self._look(node_id, answer, self._clock.seconds() + _TELL_SECONDS)
+        self._look(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS)
 
     def _look(self, node_id: int, answer: Deferred[Message], until: float) -> None:
-        """Answer once everything is sent."""
+        """Respond once the feed has sent everything."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
             answer.callback(HandoverResponse(False))
@@ -84,4 +84,4 @@ class HandoverSource:
         elif self._clock.seconds() >= until:
             answer.callback(HandoverResponse(False))
         else:
-            self._clock.callLater(_LOOK_SECONDS, self._look, node_id, answer, until)
+            self._clock.callLater(_POLL_SECONDS, self._look, node_id, answer, until)

@@ -1,4 +1,4 @@
-"""What is under way to bring one member in sync: comparing digests, and pulling the slots that differ, a few at a time."""
+"""One sync with one member: compares digests, then pulls the slots that differ, a few at a time."""
 
 from __future__ import annotations
 
@@ -34,23 +34,22 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
 
-_ASKING_MAX: Final = 4
+_DIGEST_REQUESTS_MAX: Final = 4
 _FIXED_BYTES: Final = 512
 READS_PER_WRITE: Final = 4
-"""So many records that are only looked at cost about as much as one that is written."""
+"""Examining this many records costs about as much as writing one."""
 
 
 class SyncJob:
-    """Brings one member in sync with this node in some slots.
+    """Syncs some slots between this node and one member.
 
     Args:
-        done: called once, with this, and whether all is in sync.
+        done: called once, with the job and whether all slots are in sync.
 
     Attributes:
-        node_id: as given.
-        slots: those that are compared, ascending.
-        pulled: how many slots were found to differ, and are in sync now.
-        over: it has ended.
+        slots: the slots to compare, in ascending order.
+        pulled: number of slots that differed and are now in sync.
+        over: whether the job has ended.
     """
 
     def __init__(
@@ -68,17 +67,17 @@ class SyncJob:
         self._anti_entropy = anti_entropy
         self._done = done
         self._urgent = urgent
-        # (store, slots) to compare; no slots: first find out which ones the member has.
+        # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
-        # `slots` as a number (`hypercache.slots.slots_in`).
-        self._among = 0
+        # `slots` as a bit set (`hypercache.slots.slots_in`).
+        self._slot_bits = 0
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
-        self._again: list[tuple[str, tuple[int, ...]]] = []
-        self._again_chunks: list[tuple[str, tuple[int, ...]]] = []
-        self._asking = 0
-        # How many slots one pull asks for.
-        self._at_once = ANTI_ENTROPY_SLOTS_FIRST_COUNT
-        # How many records went to and fro; whether the next step waits for its turn.
+        self._retry_pulls: list[tuple[str, tuple[int, ...]]] = []
+        self._retry_chunks: list[tuple[str, tuple[int, ...]]] = []
+        self._digests_in_flight = 0
+        # Slots per pull.
+        self._slots_per_pull = ANTI_ENTROPY_SLOTS_FIRST_COUNT
+        # Number of records transferred in both directions, and whether the next step is queued in the scheduler.
         self._moved = 0
         self._queued = False
         first_delay = HANDOVER_RETRY_SECONDS if urgent else ANTI_ENTROPY_RETRY_FIRST_SECONDS
@@ -89,39 +88,39 @@ class SyncJob:
     def compare(self, stores: Iterable[str], slots: Iterable[int]) -> None:
         """Compare these slots of these stores, and pull those that differ."""
         self.slots = tuple(sorted(slots))
-        self._among = flags_of(self.slots)
-        # First of each which slots the member has; the digests of those that both have follow.
+        self._slot_bits = flags_of(self.slots)
+        # First query each store's nonempty slots, then compare digests of the slots that both nodes have.
         self._chunks.extend((name, ()) for name in stores)
         self._begin()
 
-    def pull(self, places: Iterable[tuple[str, int]]) -> None:
-        """Pull these slots: (store, slot) each."""
-        for name, slot in places:
+    def pull(self, pairs: Iterable[tuple[str, int]]) -> None:
+        """Pull these (store, slot) pairs."""
+        for name, slot in pairs:
             self._pulls.add(name, (slot,))
         self._begin()
 
     def give_up(self) -> None:
-        """End it: the member went away."""
+        """Abort the job because the member has disconnected."""
         self._finish(in_sync=False)
 
-    # Inside
+    # Internals
 
     def _begin(self) -> None:
         self._anti_entropy.replicator.send_floors(self.node_id)
-        # Not at once, so that who began it has it in hand before it ends.
-        self._timer = self._anti_entropy.clock.callLater(0, self._go_on)
+        # Deferred, so that the caller has the job object before it can finish.
+        self._timer = self._anti_entropy.clock.callLater(0, self._advance)
 
-    def _go_on(self) -> None:
-        """Have the next thing asked, where more may be under way; where nothing is left, it is over."""
+    def _advance(self) -> None:
+        """Schedule the next step if the windows allow, or finish if no work is left."""
         self._timer = None
         if self.over or self._queued:
             return
         if self._may_compare or self._pulls.is_due:
             self._queued = True
             self._anti_entropy.slices.add(self._step, urgent=self._urgent)
-        elif self._asking or self._pulls.under_way:
+        elif self._digests_in_flight or self._pulls.under_way:
             return
-        elif self._again or self._again_chunks:
+        elif self._retry_pulls or self._retry_chunks:
             self._call_later(self._backoff.delay(self._retries), self._retry)
             self._retries += 1
         else:
@@ -129,29 +128,33 @@ class SyncJob:
 
     @property
     def _may_compare(self) -> bool:
-        return bool(self._chunks) and self._asking < _ASKING_MAX and len(self._pulls) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
+        return (
+            bool(self._chunks)
+            and self._digests_in_flight < _DIGEST_REQUESTS_MAX
+            and len(self._pulls) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
+        )
 
     def _step(self) -> int:
-        """Ask for one thing; return about how many records were looked at."""
+        """Send one request. Returns the approximate cost in records."""
         self._queued = False
         if self.over:
             return 0
         try:
-            looked = self._ask_digests() if self._may_compare else self._ask_slots()
+            checked = self._request_digests() if self._may_compare else self._request_slots()
         except HyperCacheError:
-            # Nothing can be asked over the link: it is about to be lost, or has too much to do.
+            # The link is closing or overloaded.
             self._finish(in_sync=False)
             return 0
-        self._go_on()
-        return looked // READS_PER_WRITE
+        self._advance()
+        return checked // READS_PER_WRITE
 
     def _retry(self) -> None:
-        again, self._again = self._again, []
+        again, self._retry_pulls = self._retry_pulls, []
         for name, slots in again:
             self._pulls.add(name, slots)
-        chunks, self._again_chunks = self._again_chunks, []
+        chunks, self._retry_chunks = self._retry_chunks, []
         self._chunks.extend(chunks)
-        self._go_on()
+        self._advance()
 
     def _call_later(self, seconds: float, function: Callable[[], None]) -> None:
         if self._timer is None or not self._timer.active():
@@ -166,12 +169,12 @@ class SyncJob:
         self._anti_entropy.forget(self)
         self._done(self, in_sync)
 
-    def _ask(self, message: Message, sink: Callable[[int, Any], None]) -> None:
-        """Send a request that says which ring this node goes by.
+    def _request(self, message: Message, sink: Callable[[int, Any], None]) -> None:
+        """Send a request that carries this node's ring version.
 
         Raises:
-            RequestError: it cannot be sent.
-            MessageTooLargeError: the member would not take it.
+            RequestError: the request cannot be sent.
+            MessageTooLargeError: it exceeds the member's limit.
         """
         link = self._anti_entropy.replicator.link_to(self.node_id)
         if link is None:
@@ -181,8 +184,8 @@ class SyncJob:
 
     # Digests
 
-    def _ask_digests(self) -> int:
-        """Have some slots compared; return how many records they have."""
+    def _request_digests(self) -> int:
+        """Send the digests of the next slots. Returns the number of records in them."""
         name, due = self._chunks.popleft()
         store = self._anti_entropy.keyspace.stores.get(name)
         count_in = store.count_in_slot if store is not None else None
@@ -191,72 +194,74 @@ class SyncJob:
             self._chunks.appendleft((name, due[len(slots) :]))
         digest_of = self._anti_entropy.digest_of
         digests = tuple([SlotDigest(slot, digest_of(name, slot)) for slot in slots])
-        self._asking += 1
-        self._ask(DigestRequest(True, name, digests), partial(self._digests_told, name, slots))
+        self._digests_in_flight += 1
+        self._request(DigestRequest(True, name, digests), partial(self._on_digests, name, slots))
         return sum(map(count_in, slots)) if count_in is not None else 0
 
-    def _digests_told(self, name: str, slots: tuple[int, ...], number: int, answer: Message | RequestError) -> None:
-        self._asking -= 1
+    def _on_digests(self, name: str, slots: tuple[int, ...], number: int, response: Message | RequestError) -> None:
+        self._digests_in_flight -= 1
         if self.over:
             return
-        if isinstance(answer, DigestResponse):
+        if isinstance(response, DigestResponse):
             if slots:
-                self._pulls.add(name, compress(slots, answer.slots))
+                self._pulls.add(name, compress(slots, response.slots))
             else:
-                self._compare_with(name, answer.slots)
-        elif isinstance(answer, LinkLostError):
+                self._compare_with(name, response.slots)
+        elif isinstance(response, LinkLostError):
             self._finish(in_sync=False)
             return
-        elif isinstance(answer, GenericError) and answer.error_code == ErrorCode.MESSAGE_TOO_LARGE and not slots:
-            # No frame that the member sends can tell of all slots.
+        elif isinstance(response, GenericError) and response.error_code == ErrorCode.MESSAGE_TOO_LARGE and not slots:
+            # The member's frames are too small for the list of all slots.
             self._chunks.append((name, self.slots))
         else:
-            self._again_chunks.append((name, slots))
-        self._go_on()
+            self._retry_chunks.append((name, slots))
+        self._advance()
 
     def _compare_with(self, name: str, theirs: bytes) -> None:
-        """Have the slots compared that the member has too; those that one of both has differ."""
-        own = self._anti_entropy.slots_of(name) & self._among
-        told = int.from_bytes(theirs) & self._among
-        if own != told:
-            self._pulls.add(name, slots_in(own ^ told))
-        if own & told:
-            self._chunks.append((name, tuple(slots_in(own & told))))
+        """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
+        own = self._anti_entropy.slots_of(name) & self._slot_bits
+        remote = int.from_bytes(theirs) & self._slot_bits
+        if own != remote:
+            self._pulls.add(name, slots_in(own ^ remote))
+        if own & remote:
+            self._chunks.append((name, tuple(slots_in(own & remote))))
 
     # Slots
 
-    def _ask_slots(self) -> int:
-        """Say what is held of some slots, and ask for the rest; return how many records are held."""
-        name, due = self._pulls.begin(self._at_once)
+    def _request_slots(self) -> int:
+        """Send the summary of the next slots to pull their missing records. Returns the size of the summary."""
+        name, due = self._pulls.begin(self._slots_per_pull)
         slots = tuple(due)
         anti_entropy = self._anti_entropy
         link = anti_entropy.replicator.link_to(self.node_id)
         records = known_records(anti_entropy.keyspace.stores.get(name), slots)
-        told = link is None or len(records) * KNOWN_RECORD_BYTES + _FIXED_BYTES <= link.longest[SlotPull.TYPE]
-        pull = SlotPull(name, tuple(map(PulledSlot, slots)), records if told else ())
-        self._ask(pull, partial(self._slots_told, name, slots, told))
+        summary_fits = link is None or len(records) * KNOWN_RECORD_BYTES + _FIXED_BYTES <= link.longest[SlotPull.TYPE]
+        pull = SlotPull(name, tuple(map(PulledSlot, slots)), records if summary_fits else ())
+        self._request(pull, partial(self._on_pull_response, name, slots, summary_fits))
         return len(records)
 
-    def _slots_told(self, name: str, slots: tuple[int, ...], told: bool, number: int, answer: Message | RequestError) -> None:
+    def _on_pull_response(
+        self, name: str, slots: tuple[int, ...], summary_fits: bool, number: int, response: Message | RequestError
+    ) -> None:
         if self.over:
             return
-        if not isinstance(answer, SlotPullResponse) or answer.status != Status.SUCCESS:
-            if isinstance(answer, LinkLostError):
+        if not isinstance(response, SlotPullResponse) or response.status != Status.SUCCESS:
+            if isinstance(response, LinkLostError):
                 self._finish(in_sync=False)
                 return
             self._slots_done(name, slots, in_sync=False)
             return
-        # What did not fit into the question is sent whole: the member knows of none of it.
-        everything = answer.everything or not told
-        self._moved += answer.sent
-        if everything or answer.wanted:
-            wanted = None if everything else {each.key_hash for each in answer.wanted}
-            self._anti_entropy.slices.add(partial(self._ship, name, slots, wanted), urgent=self._urgent)
+        # If the summary did not fit in the request, the member saw none of it, so send everything.
+        everything = response.everything or not summary_fits
+        self._moved += response.sent
+        if everything or response.wanted:
+            wanted = None if everything else {each.key_hash for each in response.wanted}
+            self._anti_entropy.slices.add(partial(self._send_wanted, name, slots, wanted), urgent=self._urgent)
         else:
             self._slots_done(name, slots, in_sync=True)
 
-    def _ship(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
-        """Send the member what it lacks of some slots: the keys with these hashes; None for all."""
+    def _send_wanted(self, name: str, slots: tuple[int, ...], wanted: set[int] | None) -> int:
+        """Send the member the records with the ``wanted`` key hashes; None selects all keys."""
         if self.over:
             return 0
         anti_entropy = self._anti_entropy
@@ -280,12 +285,12 @@ class SyncJob:
         if in_sync:
             self.pulled += len(slots)
             self._retries = 0
-            self._measure()
+            self._adapt_pull_size()
         else:
-            self._again.append((name, slots))
-        self._go_on()
+            self._retry_pulls.append((name, slots))
+        self._advance()
 
-    def _measure(self) -> None:
-        """Take more slots at once where they hold little, fewer where they hold much."""
+    def _adapt_pull_size(self) -> None:
+        """Adapt the slots per pull to the mean number of records per slot."""
         mean = max(1, self._moved // max(1, self.pulled))
-        self._at_once = max(1, min(ANTI_ENTROPY_SLOTS_COUNT, ANTI_ENTROPY_PULL_RECORDS_COUNT // mean))
+        self._slots_per_pull = max(1, min(ANTI_ENTROPY_SLOTS_COUNT, ANTI_ENTROPY_PULL_RECORDS_COUNT // mean))

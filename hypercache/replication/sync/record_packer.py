@@ -1,4 +1,4 @@
-"""Records by the hundred: how what one member lacks travels to it, in messages of a bounded size and number of records."""
+"""Packs sync records into messages of limited size and record count."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class PackedStore(Protocol):
-    """What packing needs of a store; `hypercache.store.Store` is the one."""
+    """The part of `hypercache.store.Store` that packing uses."""
 
     conflict_resolver: Any
 
@@ -23,28 +23,28 @@ class PackedStore(Protocol):
         ...
 
     def tombstone(self, key: bytes) -> int:
-        """Return the stamp under which a key was deleted, 0 where it was not."""
+        """Return the stamp of the key's deletion, or 0."""
         ...
 
     def is_evicted(self, key: bytes) -> bool:
-        """Say whether what is remembered of a key that is not held is no deletion: the storage tier has it."""
+        """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
         ...
 
 
 def pack(store: PackedStore, keys: deque[bytes], most: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
-    """Take keys from the left until a message is full, and return what is held of each.
+    """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
-        store: holds them.
-        keys: the keys; those that were looked at are gone afterwards.
-        most: how many to look at.
-        longest: how many bytes the records may take.
+        store: the source store.
+        keys: the keys. Processed keys are removed.
+        most: maximum number of keys to process.
+        longest: maximum total size of the records, in bytes.
 
     Returns:
-        The records; the keys of those that no such message could hold; how many bytes the records take.
+        The records, the keys that need a message of their own, and the records' total size in bytes.
     """
     if store.conflict_resolver is not None:
-        # What a record has seen goes with it alone.
+        # Version vectors can only be sent in single-record messages.
         return [], [keys.popleft() for _ in range(min(most, len(keys)))], 0
     records: list[QuorumRecord] = []
     large: list[bytes] = []
@@ -55,19 +55,19 @@ def pack(store: PackedStore, keys: deque[bytes], most: int, longest: int) -> tup
         if record is None:
             stamp, deadline, value = store.tombstone(key), 0, b""
             if not stamp:
-                # It is gone, and nobody needs to hear of that.
+                # The key is gone without a tombstone, so there is nothing to send.
                 keys.popleft()
                 continue
             kind = EVICTED if store.is_evicted(key) else TOMBSTONE
         else:
             kind, stamp, deadline, value = RECORD, record.stamp, record.deadline, record.value
-        taken = RECORD_BYTES + len(key) + len(value)
-        if size + taken > longest:
-            if taken <= longest:
+        record_size = RECORD_BYTES + len(key) + len(value)
+        if size + record_size > longest:
+            if record_size <= longest:
                 break
             large.append(keys.popleft())
             continue
-        size += taken
+        size += record_size
         records.append(entry(kind, key, stamp, deadline, value))
         keys.popleft()
     return records, large, size

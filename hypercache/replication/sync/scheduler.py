@@ -1,7 +1,7 @@
-"""What anti-entropy has to do, a slice at a time: between two slices clients are served.
+"""Runs anti-entropy work in slices, so that clients are served in between.
 
-A slice ends after so many records, whatever they belong to. The next one waits as long as it took, and longer where others kept the
-loop when it was due. So anti-entropy takes half of an idle loop, and little of a busy one.
+A slice ends after a fixed number of records, across all jobs. The next slice waits as long as the previous one took, plus the time
+by which other work delayed it. Anti-entropy therefore uses half of an idle event loop and little of a busy one.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.rate_limit import RateLimit
 
     Work = Callable[[], int]
-    """Does one bounded thing; returns about how many records it looked at."""
+    """One limited unit of work. Returns its approximate cost in records."""
 
 
 class SliceScheduler:
-    """Runs pieces of work in their order, a bounded number of records at a time.
+    """Runs units of work in FIFO order, a limited number of records per slice.
 
     Args:
-        pace: how many bytes may go; what is urgent takes no heed of it.
+        pace: the bandwidth limit. Urgent work ignores it.
     """
 
     def __init__(self, clock: Any, pace: RateLimit) -> None:
@@ -33,19 +33,19 @@ class SliceScheduler:
         self._urgent: deque[Work] = deque()
         self._waiting: deque[Work] = deque()
         self._running = False
-        # What runs the next slice, and when that is due.
+        # The timer of the next slice, and its due time.
         self._call: Any = None
         self._due = 0.0
-        # Nothing that can wait runs before.
-        self._rests_until = 0.0
+        # No non-urgent work runs before this time.
+        self._paused_until = 0.0
 
     def add(self, work: Work, *, urgent: bool = False) -> None:
-        """Have a piece of work done. What is ``urgent`` has clients waiting: it goes first, and rests for nobody."""
+        """Queue a unit of work. Clients wait for ``urgent`` work, so it runs first and without pauses."""
         (self._urgent if urgent else self._waiting).append(work)
         self._schedule()
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Drop all queued work."""
         self._urgent.clear()
         self._waiting.clear()
         if self._call is not None:
@@ -56,7 +56,7 @@ class SliceScheduler:
         if self._running or not (self._urgent or self._waiting):
             return
         now = self._clock.seconds()
-        due = now if self._urgent else max(now + self._pace.wait(now), self._rests_until)
+        due = now if self._urgent else max(now + self._pace.wait(now), self._paused_until)
         if self._call is not None:
             if self._due <= due:
                 return
@@ -65,24 +65,24 @@ class SliceScheduler:
         self._call = self._clock.callLater(due - now, self._run)
 
     def _run(self) -> None:
-        """Do one slice."""
+        """Run one slice."""
         self._call = None
         self._running = True
         began = self._clock.seconds()
         late = max(0.0, began - self._due)
-        patient = began >= self._rests_until and not self._pace.wait(began)
+        background_allowed = began >= self._paused_until and not self._pace.wait(began)
         done = 0
         try:
             while done < ANTI_ENTROPY_SLICE_COUNT:
                 if self._urgent:
                     done += 1 + self._urgent.popleft()()
-                elif self._waiting and patient:
+                elif self._waiting and background_allowed:
                     done += 1 + self._waiting.popleft()()
-                    patient = not self._pace.wait(began)
+                    background_allowed = not self._pace.wait(began)
                 else:
                     break
         finally:
             self._running = False
             now = self._clock.seconds()
-            self._rests_until = now + min(max(now - began + late, ANTI_ENTROPY_REST_MIN_SECONDS), ANTI_ENTROPY_REST_MAX_SECONDS)
+            self._paused_until = now + min(max(now - began + late, ANTI_ENTROPY_REST_MIN_SECONDS), ANTI_ENTROPY_REST_MAX_SECONDS)
             self._schedule()

@@ -1,4 +1,4 @@
-"""Records on their way to a member that lacks them: many in a message, the next when that is acknowledged."""
+"""Sends missing records to a member in batches, with one message in flight at a time."""
 
 from __future__ import annotations
 
@@ -23,19 +23,18 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _FIXED_BYTES: Final = 512
-"""What a message takes beside its records, at most."""
+"""Maximum size of a message, excluding its records."""
 
 
 class RecordTransfer:
-    """Sends a member what is held here of some keys.
+    """Sends the local state of some keys to a member.
 
-    Records that are too large for such a message go by its feed, one by one, and so do all of a store that keeps version vectors.
-
-    What the member does not take now fails the whole: whoever began it begins again with what is lacking then.
+    Records too large for a batch go through the member's feed individually, as do all records of a store with version vectors. One
+    refused message fails the whole transfer. The caller then starts again with whatever is still missing.
 
     Args:
-        done: called once, with how many records the member has taken, and whether these are all that there were to send.
-        urgent: whether clients wait for it.
+        done: called once, with the number of records that the member accepted and whether that was all of them.
+        urgent: whether clients are waiting for the transfer.
     """
 
     def __init__(
@@ -54,17 +53,17 @@ class RecordTransfer:
         self._keys = deque(keys)
         self._done = done
         self._urgent = urgent
-        self._taken = 0
+        self._accepted = 0
         self._over = False
-        # The keys of the message that is not answered, and how many are on their way by the feed.
+        # The keys of the message in flight, and the number of keys being sent through the feed.
         self._sent: Sequence[bytes] = ()
-        self._owed = 0
+        self._in_feed = 0
         self._queued = False
-        self._go_on()
+        self._advance()
 
-    def _go_on(self) -> None:
-        """Have the next message sent, unless one is under way; with the last one answered, it is over."""
-        if self._over or self._sent or self._owed or self._queued:
+    def _advance(self) -> None:
+        """Schedule the next message unless one is in flight. Finishes after the last response."""
+        if self._over or self._sent or self._in_feed or self._queued:
             return
         if self._keys:
             self._queued = True
@@ -83,53 +82,53 @@ class RecordTransfer:
         if link is None or store is None or self._anti_entropy.replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
-        longest = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
-        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, longest)
+        max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
+        records, large, size = pack(store, self._keys, ANTI_ENTROPY_SLICE_COUNT, max_bytes)
         if large:
-            self._owe(large)
+            self._backfill(large)
         if records and not self._over:
             self._tell(link, SlotRecords(self._store, tuple(records)), size)
-        self._go_on()
+        self._advance()
         return len(records)
 
     def _tell(self, link: PeerLink, message: SlotRecords, size: int) -> None:
         try:
-            link.ask(message, self._answered, timeout=link.factory.settings.bulk_timeout)
+            link.ask(message, self._on_response, timeout=link.factory.settings.bulk_timeout)
         except HyperCacheError:
-            # The link is about to be lost, or has too much to do.
+            # The link is closing or overloaded.
             self._finish(complete=False)
             return
         self._sent = [record.key for record in message.records]
         self._anti_entropy.pace.spend(size)
 
-    def _answered(self, number: int, answer: Message | RequestError) -> None:
+    def _on_response(self, number: int, response: Message | RequestError) -> None:
         sent, self._sent = self._sent, ()
-        if isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS:
-            self._taken += len(sent)
-            self._go_on()
+        if isinstance(response, ReplicateResponse) and response.status == Status.SUCCESS:
+            self._accepted += len(sent)
+            self._advance()
         else:
-            if is_full(answer):
-                # There is none for what would follow, either.
+            if is_full(response):
+                # The member has no memory for the remaining keys either.
                 self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, [*sent, *self._keys])
             self._finish(complete=False)
 
-    def _owe(self, keys: list[bytes]) -> None:
+    def _backfill(self, keys: list[bytes]) -> None:
         def sent(count: int, complete: bool) -> None:
-            self._owed -= len(keys)
-            self._taken += count
-            self._anti_entropy.pace.spend(owed.sent_bytes)
+            self._in_feed -= len(keys)
+            self._accepted += count
+            self._anti_entropy.pace.spend(backfill.sent_bytes)
             if complete:
-                self._go_on()
+                self._advance()
             else:
                 self._finish(complete=False)
 
-        self._owed += len(keys)
-        owed = Backfill(self._store, keys, sent)
-        if not self._anti_entropy.replicator.add_backfill(self._node_id, owed):
+        self._in_feed += len(keys)
+        backfill = Backfill(self._store, keys, sent)
+        if not self._anti_entropy.replicator.add_backfill(self._node_id, backfill):
             self._finish(complete=False)
 
     def _finish(self, *, complete: bool) -> None:
         if not self._over:
             self._over = True
             self._keys.clear()
-            self._done(self._taken, complete)
+            self._done(self._accepted, complete)
