@@ -158,7 +158,7 @@ class Changes:
         if self.active and not self._scheduled:
             self._scheduled = True
             self.plans.clear()
-            self._clock.callLater(0, self._turn)
+            self._clock.callLater(0, self._dispatch)
 
     def drain(self, *, halves: bool = True) -> None:
         """Report the changes to the sinks now, without waiting for the end of the iteration.
@@ -211,7 +211,7 @@ class Changes:
         self.poke()
         return count
 
-    def _turn(self) -> None:
+    def _dispatch(self) -> None:
         self._scheduled = False
         self.drain(halves=False)
         self._reported = False

@@ -77,7 +77,7 @@ class Outbox(Generic[Group]):
         self.overflows = 0
         self._pending: OrderedDict[Group, dict[bytes, Change]] = OrderedDict()
         self._group: Any = None
-        self._taking: Iterator[tuple[bytes, Change]] = iter(())
+        self._current: Iterator[tuple[bytes, Change]] = iter(())
         self._current_count = 0
         self.count = 0
 
@@ -122,7 +122,7 @@ class Outbox(Generic[Group]):
     def pop(self) -> tuple[Group, bytes, Change] | None:
         """Remove and return the next (group, key, change), or None if the outbox is empty."""
         while True:
-            for key, change in self._taking:
+            for key, change in self._current:
                 self.count -= 1
                 self._current_count -= 1
                 # The current record is sent, so it also covers a later change of the same key.
@@ -135,7 +135,7 @@ class Outbox(Generic[Group]):
             if not self._pending:
                 return None
             self._group, generation = self._pending.popitem(last=False)
-            self._taking = iter(generation.items())
+            self._current = iter(generation.items())
             self._current_count = len(generation)
 
     def pop_batch(self, max_count: int) -> tuple[Group, list[tuple[bytes, Change]]] | None:
@@ -144,7 +144,7 @@ class Outbox(Generic[Group]):
         if first is None:
             return None
         group, key, change = first
-        batch = list(islice(self._taking, max_count - 1))
+        batch = list(islice(self._current, max_count - 1))
         self.count -= len(batch)
         self._current_count -= len(batch)
         pending = self._pending.get(group)
@@ -169,10 +169,10 @@ class Outbox(Generic[Group]):
         if group == self._group:
             self.count -= self._current_count
             self._current_count = 0
-            self._taking = iter(())
+            self._current = iter(())
 
     def clear(self) -> None:
         """Drop all keys."""
         self._pending.clear()
-        self._taking = iter(())
+        self._current = iter(())
         self._current_count = self.count = 0

@@ -77,9 +77,9 @@ class ClockSkewMonitor:
         if 2 * len(excessive) > len(self._offsets):
             self._refusal = _AHEAD.format(seconds=min(excessive) // 1000)
         if self._refusal and not before:
-            _log.error("no writes are taken: {reason}", reason=self._refusal.partition(" ")[2])
+            _log.error("refusing writes: {reason}", reason=self._refusal.partition(" ")[2])
         elif before and not self._refusal:
-            _log.info("the clock is no more ahead of most others: writes are taken again")
+            _log.info("the clock is no longer ahead of most other nodes: accepting writes again")
         return self._refusal
 
     def correct(self, *, latest: bool) -> None:
@@ -100,7 +100,7 @@ class ClockSkewMonitor:
         count = sum(self._changes.correct(store, limit, anew=latest) for store in affected)
         if count:
             _log.warn(
-                "the clock was {seconds} seconds ahead and is right again: {count} records and deletions are stamped anew, copied",
+                "the clock was {seconds} seconds ahead and is correct again: restamped {count} records and deletions",
                 seconds=ahead_ms // 1000,
                 count=count,
             )

@@ -73,9 +73,7 @@ class RemoteEviction:
                 self._due[node_id, name] = due - wanted
             if node_id not in self._reported:
                 self._reported.add(node_id)
-                done = (
-                    "what it has no room for is evicted everywhere" if evicted else "it lacks copies, since nothing may be evicted"
-                )
+                done = "evicting keys on all replicas" if evicted else "it is missing records, because no key can be evicted"
                 _log.warn("the memory of node {id} is full: {done}", id=node_id, done=done)
         return relieved
 

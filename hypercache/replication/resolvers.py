@@ -33,7 +33,7 @@ class ConflictResolvers:
         self._clock = clock
         # By store: the earliest time at which conflicts are logged again.
         self._silent_until: dict[str, float] = {}
-        self._errors = FloodGate(_log, clock, "faults of conflict resolvers")
+        self._errors = FloodGate(_log, clock, "conflict resolver errors")
 
     def refusal(self, name: str) -> str:
         """Return the reason why a store cannot be created with this resolver, or an empty string if it can."""
@@ -63,14 +63,14 @@ class ConflictResolvers:
         if now >= self._silent_until.get(store, 0.0):
             self._silent_until[store] = now + REPORTS_SECONDS
             _log.info(
-                "store {store}: writes that knew nothing of each other are merged, {count} so far",
+                "store {store}: merging concurrent writes, {count} so far",
                 store=store,
                 count=count,
             )
 
     def _failed(self, store: str, name: str, fault: str) -> None:
         self._errors.error(
-            "the conflict resolver {resolver} of store {store} failed, and the later stamp is taken: {fault}",
+            "the conflict resolver {resolver} of store {store} failed, so the later stamp wins: {fault}",
             resolver=name,
             store=store,
             fault=fault,

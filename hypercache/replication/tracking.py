@@ -33,9 +33,9 @@ class TrackingSink(Sink):
         self._prefixes: dict[PeerLink, dict[bytes, list[bytes]]] = {}
         self._registered = False
         trackers.catch_up = changes.drain
-        trackers.watchers.append(self._look)
+        trackers.watchers.append(self._update_registration)
 
-    def _look(self) -> None:
+    def _update_registration(self) -> None:
         """Register or unregister the sink, depending on whether any client tracks keys."""
         wanted = bool(self._trackers or self._prefixes)
         if wanted and not self._registered:
@@ -55,7 +55,7 @@ class TrackingSink(Sink):
             prefixes.pop(prefix, None)
         if not prefixes:
             del self._prefixes[link]
-        self._look()
+        self._update_registration()
 
     def link_up(self, link: PeerLink) -> None:
         """Do nothing: the peer sends its prefixes itself."""
@@ -63,7 +63,7 @@ class TrackingSink(Sink):
     def link_down(self, link: PeerLink) -> None:
         """Drop the prefixes of a disconnected node."""
         if self._prefixes.pop(link, None) is not None:
-            self._look()
+            self._update_registration()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Drop the old link's prefixes. The peer sends them again."""

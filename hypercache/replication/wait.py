@@ -63,9 +63,9 @@ class ReplicaAcks:
         for each in watches:
             each.peer.feed.prompt()
         self._changes.poke()
-        self._look(store, wanted, self._clock.seconds() + seconds, watches, done)
+        self._poll(store, wanted, self._clock.seconds() + seconds, watches, done)
 
-    def _look(self, store: Any, wanted: int, until: float, watches: Sequence[_AckWatch], done: Callable[[int], None]) -> None:
+    def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[_AckWatch], done: Callable[[int], None]) -> None:
         connected = [
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
@@ -74,7 +74,7 @@ class ReplicaAcks:
         if reached >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
             done(reached)
         else:
-            self._clock.callLater(_POLL_SECONDS, self._look, store, wanted, until, watches, done)
+            self._clock.callLater(_POLL_SECONDS, self._poll, store, wanted, until, watches, done)
 
     def _min_replicas(self, store: Any, in_sync: set[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""

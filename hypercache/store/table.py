@@ -67,11 +67,11 @@ class Use:
 class Pool:
     """Set of keys with constant-time random sampling."""
 
-    __slots__ = ("_keys", "_places", "_random")
+    __slots__ = ("_indexes", "_keys", "_random")
 
     def __init__(self, rng: random.Random) -> None:
         self._keys: list[bytes] = []
-        self._places: dict[bytes, int] = {}
+        self._indexes: dict[bytes, int] = {}
         self._random = rng
 
     def __len__(self) -> int:
@@ -79,15 +79,15 @@ class Pool:
 
     def add(self, key: bytes) -> None:
         """Add a key that is not in the set."""
-        self._places[key] = len(self._keys)
+        self._indexes[key] = len(self._keys)
         self._keys.append(key)
 
     def remove(self, key: bytes) -> None:
         """Remove a key by moving the last key into its position."""
-        index, last = self._places.pop(key), self._keys.pop()
+        index, last = self._indexes.pop(key), self._keys.pop()
         if last != key:
             self._keys[index] = last
-            self._places[last] = index
+            self._indexes[last] = index
 
     def draw(self, count: int, owned: Sequence[int] | None) -> list[bytes]:
         """Return up to ``count`` random keys of the ``owned`` slots."""

@@ -189,7 +189,7 @@ def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network)
     writer.store().put(KEYS[0], b"halfway")
     results: list[bool] = []
     for node, peer in ((writer, replica), (replica, writer)):
-        node.replication.anti_entropy.mend(
+        node.replication.anti_entropy.repair_slots(
             peer.identity.node_id, [(node.store().name, slot_of(KEYS[0]))], lambda _, in_sync: results.append(in_sync)
         )
     net.run(0.3)

@@ -28,7 +28,7 @@ def a_new_primary_does_not_wait_for_the_old_one() -> list[Any]:
 @mutant
 def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
     # It is so at once, and says that it lacks nothing.
-    return [patch.object(CatchUp, "is_in_sync", True), patch.object(CatchUp, "_look", lambda self, view: None)]
+    return [patch.object(CatchUp, "is_in_sync", True), patch.object(CatchUp, "_refresh", lambda self, view: None)]
 
 
 @mutant

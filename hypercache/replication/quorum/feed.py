@@ -71,7 +71,7 @@ class Primary(Protocol):
         """Return the key's current state."""
         ...
 
-    def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
+    def on_later_stamp(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Handle a node's report that it holds the key with a later stamp."""
         ...
 
@@ -200,7 +200,7 @@ class QuorumFeed:
                 # The replica lacks the delta's base.
                 self._requeue((change,))
             elif primary.epoch_groups.is_in(change.slot, change.epoch):
-                primary.held_later(self._node_id, change, stamp)
+                primary.on_later_stamp(self._node_id, change, stamp)
         primary.acknowledged(
             self._node_id, [each for index, each in enumerate(changes) if index not in later] if later else changes
         )

@@ -193,7 +193,7 @@ class LeaseRenewer:
                 timeout=REQUEST_TIMEOUT_SECONDS,
             )
         except HyperCacheError as error:
-            _log.warn("no lease can be asked for: {reason}", reason=error)
+            _log.warn("cannot request a lease: {reason}", reason=error)
 
 
 def last_control_index(log: RaftLog, applied: int, known: int) -> int:

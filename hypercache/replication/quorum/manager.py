@@ -193,7 +193,7 @@ class QuorumStores(Sink):
             self.opened()
         for primary in closed:
             # This comes last, because a client that gets its reply may send another command at once.
-            primary.give_up(list(primary.epochs))
+            primary.step_down(list(primary.epochs))
         self._process_deferred()
         self.pause.ring_changed()
         self.schedule_send()
@@ -291,7 +291,7 @@ class QuorumStores(Sink):
         try:
             link.ask(message, answered, timeout=REQUEST_TIMEOUT_SECONDS)
         except HyperCacheError as error:
-            _log.warn("nothing can be asked of node {id}: {reason}", id=node_id, reason=error)
+            _log.warn("cannot send a request to node {id}: {reason}", id=node_id, reason=error)
             return False
         return True
 
@@ -356,12 +356,12 @@ class QuorumStores(Sink):
         """
         if self._is_early(message):
             if len(self._deferred) >= QUORUM_HELD_MAX_COUNT:
-                return _stale("too much waits here for a later version of the ring")
+                return _stale("too many requests are waiting for a later ring version")
             response: Deferred[Any] = Deferred()
             self._deferred.append((self.seconds() + QUORUM_HELD_SECONDS, name, node_id, message, response))
             return response
         if message.view < self.version:
-            return _stale(f"version {message.view} of the ring is over")
+            return _stale(f"ring version {message.view} is outdated")
         store = self.stores.get(message.store)
         if store is None:
             return _stale(f"there is no store {message.store} of level quorum")
@@ -386,7 +386,7 @@ class QuorumStores(Sink):
         now = self.seconds()
         for until, name, node_id, message, response in held:
             if now > until:
-                response.callback(_stale("this node has not heard of that version of the ring"))
+                response.callback(_stale("this node has not applied that ring version"))
             elif self._is_early(message):
                 self._deferred.append((until, name, node_id, message, response))
             else:

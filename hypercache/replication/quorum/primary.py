@@ -61,7 +61,7 @@ class QuorumPrimary:
         owned: 1 for each slot whose state allows serving. Modified in place.
         unserved: 1 for each primary slot that is not being served. Modified in place.
         takeovers: number of slots taken over so far.
-        comparing, taking, syncing: the exchanges with replicas.
+        comparer, puller, syncing: the exchanges with replicas.
     """
 
     def __init__(self, node: QuorumNode, store: Store, levels: SlotViews, *, outbox_max: int) -> None:
@@ -73,8 +73,8 @@ class QuorumPrimary:
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)
         self.takeovers = 0
-        self.comparing = DigestComparer(self, levels)
-        self.taking = TakeoverPuller(self)
+        self.comparer = DigestComparer(self, levels)
+        self.puller = TakeoverPuller(self)
         self.syncing = ReplicaSyncer(self)
         self._node = node
         self._levels = levels
@@ -123,14 +123,14 @@ class QuorumPrimary:
             self._tick_at[epoch] = epoch.due
             self._execute(epoch, epoch.start())
 
-    def go_on(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
+    def continue_epoch(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
         """Remain the primary of slots of one epoch in a new view, possibly with new replica lists."""
         group = self._split(epoch, slots)
         self._tick_at[group] = group.due
         self._execute(group, group.changed(acting))
         self._recount(slots)
 
-    def give_up(self, slots: Iterable[int]) -> None:
+    def step_down(self, slots: Iterable[int]) -> None:
         """Step down as the primary of slots."""
         removed = set(slots)
         if not removed:
@@ -139,8 +139,8 @@ class QuorumPrimary:
             self._tick_at.pop(epoch, None)
         for slot in removed:
             self.owned[slot] = self.unserved[slot] = 0
-        self.comparing.forget(removed)
-        self.taking.forget(removed)
+        self.comparer.forget(removed)
+        self.puller.forget(removed)
         # This comes last, because a client that gets its reply may send another command at once.
         for slot in removed:
             self._fail(self.pending.close(slot))
@@ -174,9 +174,9 @@ class QuorumPrimary:
         slots = self.epoch_groups.slots_of(epoch)
         for effect in effects:
             if isinstance(effect, Probe):
-                self.comparing.probe(slots, epoch, effect)
+                self.comparer.probe(slots, epoch, effect)
             elif isinstance(effect, Take):
-                self.taking.add(slots, effect)
+                self.puller.add(slots, effect)
                 self.schedule_send()
             elif isinstance(effect, Settle):
                 for slot in slots:
@@ -191,7 +191,7 @@ class QuorumPrimary:
                 self._local_acks.then([("confirmed", slot) for slot in slots], partial(self._confirmed, epoch))
                 self.schedule_send()
             elif isinstance(effect, Confirm):
-                self.comparing.confirm(slots, epoch, effect.node)
+                self.comparer.confirm(slots, epoch, effect.node)
             else:
                 # `Pause` and `Ready` need no action: they show in `Epoch.serves` and `Epoch.ready`.
                 assert isinstance(effect, Pause) or epoch.ready
@@ -215,7 +215,7 @@ class QuorumPrimary:
         for epoch, slots in list(self.epoch_groups.items()):
             if node_id in epoch.acting.nodes:
                 self.heard(epoch, slots, lambda each: each.heard(node_id, 0))
-        self.comparing.lost(node_id)
+        self.comparer.lost(node_id)
         self.syncing.lost(node_id)
 
     def met(self, node_id: int) -> None:
@@ -224,7 +224,7 @@ class QuorumPrimary:
         feed = self._feeds.get(node_id)
         if feed is not None:
             feed.retry_at = 0.0
-        self.comparing.sweep(node_id, self._shared_with(node_id))
+        self.comparer.sweep(node_id, self._shared_with(node_id))
         self.schedule_send()
 
     def _shared_with(self, node_id: int) -> list[int]:
@@ -258,12 +258,12 @@ class QuorumPrimary:
             self._execute(epoch, epoch.tick(now))
             if self._is_quiet(epoch):
                 del self._tick_at[epoch]
-        self.comparing.tick(now)
+        self.comparer.tick(now)
         self._fail(self.pending.overdue(now))
         for node_id, feed in self._feeds.items():
             if feed.overflowed and self.is_linked(node_id):
                 feed.overflowed = False
-                self.comparing.sweep(node_id, self._shared_with(node_id))
+                self.comparer.sweep(node_id, self._shared_with(node_id))
 
     def _is_quiet(self, epoch: Epoch) -> bool:
         """Return True if the epoch needs no ticks: it serves, is ready for any plan, and all unsynced replicas are offline."""
@@ -274,8 +274,8 @@ class QuorumPrimary:
     def send(self) -> None:
         """Send the messages queued in this reactor iteration."""
         self._local_acks.wait()
-        self.comparing.send()
-        self.taking.send()
+        self.comparer.send()
+        self.puller.send()
         now = self.now()
         try:
             for feed in self._feeds.values():
@@ -354,7 +354,7 @@ class QuorumPrimary:
         # This comes last, because a client that gets its reply may send another command at once.
         self._release(done)
 
-    def held_later(self, node_id: int, change: SentChange, stamp: int) -> None:
+    def on_later_stamp(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Handle a replica that holds the key with a later stamp: rewrite the local state above that stamp."""
         epoch = self.epochs[change.slot]
         if stamp > stamp_of(self.store, change.key) and epoch.phase in SETTLED:

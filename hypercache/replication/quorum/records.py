@@ -113,7 +113,7 @@ def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | N
     return entry(AMENDED, key, record.stamp, record.deadline, value)
 
 
-def amend(store: Store, record: QuorumRecord, replay: Replay | None) -> None:
+def apply_delta(store: Store, record: QuorumRecord, replay: Replay | None) -> None:
     """Apply a delta from `logged_operation` if the local record is its base. Otherwise nothing changes."""
     follows, commands = int.from_bytes(record.value[:_STAMP_BYTES], "big"), record.value[_STAMP_BYTES:]
     if replay is not None:

@@ -18,8 +18,8 @@ from hypercache.limits import (
 from hypercache.replication.quorum.records import (
     LEVEL_PULL,
     WHOLE_PULL,
-    amend,
     answer_pull,
+    apply_delta,
     digests_of,
     known,
     stamp_of,
@@ -91,7 +91,7 @@ class QuorumReplica:
         for each in message.slots:
             slots, theirs, epoch = slots_of_bytes(each.slots), digests_of_bytes(each.digests), each.tenure
             if len(slots) != len(theirs) or max(slots, default=0) >= SLOTS:
-                return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "there is no such slot, or not a digest for each")
+                return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "invalid slot, or the numbers of slots and digests differ")
             for slot, digest, other in zip(slots, digests_of(self._store, slots), theirs, strict=True):
                 equal = digest == other
                 if epoch:
@@ -135,7 +135,7 @@ class QuorumReplica:
             if limited and record.kind != TOMBSTONE:
                 keyspace.make_room(store)
             if record.kind == AMENDED:
-                amend(store, record, self._node.replay)
+                apply_delta(store, record, self._node.replay)
             else:
                 take(store, record)
             held = stamp_of(store, record.key)

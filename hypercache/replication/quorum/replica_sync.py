@@ -57,7 +57,7 @@ class ReplicaSyncer:
         answered, records = answer_pull(store, message, owed)
         slots = [LevelSlot(each.slot, epochs[each.slot].acting.epoch) for each in answered]
         self._number += 1
-        confirming = frozenset(slot for slot in epochs if primary.comparing.is_confirming(slot, node_id))
+        confirming = frozenset(slot for slot in epochs if primary.comparer.is_confirming(slot, node_id))
         self._rounds[self._number] = node_id, epochs, pending, confirming
         if len(self._rounds) > SLOTS:
             # Drop responses that were presumably lost. A replica that got none pulls again.
@@ -73,5 +73,5 @@ class ReplicaSyncer:
         _, epochs, pending, confirming = owed
         for epoch, slots in primary.epoch_groups.group_current(epochs).items():
             primary.heard(epoch, slots, lambda each: each.heard(node_id, each.acting.epoch))
-            primary.comparing.confirmed(confirming.intersection(slots), node_id)
+            primary.comparer.confirmed(confirming.intersection(slots), node_id)
         primary.acknowledged(node_id, pending)

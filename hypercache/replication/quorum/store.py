@@ -99,7 +99,7 @@ class QuorumStore:
         for slot in slots_in(view.has(self.replicas)):
             self.levels.reach(slot, LEFT_OVER)
         primary = self.primary
-        primary.give_up([slot for slot, epoch in primary.epochs.items() if epoch.phase < Phase.SETTLING])
+        primary.step_down([slot for slot, epoch in primary.epochs.items() if epoch.phase < Phase.SETTLING])
 
     def become(
         self,
@@ -147,7 +147,7 @@ class QuorumStore:
         # A slot has an epoch exactly if it is marked as served or unserved.
         had = int.from_bytes(primary.owned) | int.from_bytes(primary.unserved)
         stays = had & mine & ~changed
-        primary.give_up(slots_in(had & ~stays))
+        primary.step_down(slots_in(had & ~stays))
         self._continue_epochs(before, view)
         now = self._node.seconds()
         leases_end = successor_wait(now, self._lease)
@@ -172,13 +172,13 @@ class QuorumStore:
         for epoch, slots in list(primary.epoch_groups.items()):
             acting = epoch.acting
             if same_lists:
-                primary.go_on(epoch, slots, Acting(view.version, acting.epoch, view.own_id, acting.active, acting.planned))
+                primary.continue_epoch(epoch, slots, Acting(view.version, acting.epoch, view.own_id, acting.active, acting.planned))
                 continue
             sorted_slots: dict[tuple[Replicas, Replicas], list[int]] = {}
             for slot in slots:
                 sorted_slots.setdefault(lists.of(slot), []).append(slot)
             for (active, planned), some in sorted_slots.items():
-                primary.go_on(epoch, some, Acting(view.version, acting.epoch, view.own_id, active, planned))
+                primary.continue_epoch(epoch, some, Acting(view.version, acting.epoch, view.own_id, active, planned))
 
     def _discard_epochs(self, view: View, *, planned: bool) -> None:
         """Clear the synced epochs of slots that this node no longer holds.

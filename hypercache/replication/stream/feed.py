@@ -139,7 +139,7 @@ class Feed:
         self._acknowledged = AcknowledgedStamps()
         # Deletions for a base peer after a flush. They are kept out of the outbox, because a full copy cannot replace them.
         self._flush_deletions: Outbox[str] = Outbox(outbox_max)
-        self._put_off: dict[tuple[str, bytes], Change] = {}
+        self._to_retry: dict[tuple[str, bytes], Change] = {}
         self._floors_to_retry: dict[str, None] = {}
         self._retry_at_ms = 0
         self._retries = 0
@@ -152,7 +152,7 @@ class Feed:
     @property
     def is_idle(self) -> bool:
         """Whether nothing is queued, now or for a retry. Requests may still be in flight."""
-        return not (self._has_changes or self._put_off or self._floors_to_retry or self.has_background)
+        return not (self._has_changes or self._to_retry or self._floors_to_retry or self.has_background)
 
     @property
     def is_steady(self) -> bool:
@@ -167,7 +167,7 @@ class Feed:
     @property
     def has_unsent(self) -> bool:
         """Whether changes are queued or waiting for a retry."""
-        return self._has_changes or bool(self._put_off or self._floors_to_retry)
+        return self._has_changes or bool(self._to_retry or self._floors_to_retry)
 
     @property
     def can_produce(self) -> bool:
@@ -183,7 +183,7 @@ class Feed:
     def can_send_background(self) -> bool:
         """Whether background traffic can make progress."""
         # Pause it while many records wait for a retry (the peer is full, for example), since it would be refused too.
-        return self._is_open and self.has_background and len(self._put_off) < REPLICATION_PUT_OFF_MAX_COUNT
+        return self._is_open and self.has_background and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT
 
     @property
     def has_background(self) -> bool:
@@ -202,12 +202,12 @@ class Feed:
     @property
     def waiting(self) -> int:
         """Number of queued keys, including retries. For an offline peer, these are its hints."""
-        return len(self.outbox) + len(self._put_off) + len(self._flush_deletions)
+        return len(self.outbox) + len(self._to_retry) + len(self._flush_deletions)
 
     @property
     def retry_at_ms(self) -> int:
         """When refused messages are retried, in Unix milliseconds; 0 if there are none."""
-        return self._retry_at_ms if self._put_off or self._floors_to_retry else 0
+        return self._retry_at_ms if self._to_retry or self._floors_to_retry else 0
 
     @property
     def copies(self) -> int:
@@ -339,7 +339,7 @@ class Feed:
         self._next = first
         if self.retry_at_ms and self._retry_at_ms <= now_ms:
             self._requeue_retries()
-        if beside and self._copy.wanted and len(self._put_off) < REPLICATION_PUT_OFF_MAX_COUNT:
+        if beside and self._copy.wanted and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT:
             # With that many retries pending, the copy would only be refused.
             self._copy.begin(stores)
         frames: list[Payload] = []
@@ -407,7 +407,7 @@ class Feed:
         """Handle a success response."""
         sent = self.window.pop(number)
         self.unanswered_bytes -= sent.size
-        if not (self.window or self._put_off):
+        if not (self.window or self._to_retry):
             self._retries = 0
         if sent.owed is not None:
             sent.owed.answered(taken=True)
@@ -445,7 +445,7 @@ class Feed:
         else:
             self.refused += len(sent.run) or 1
 
-    def hurry(self, now_ms: int) -> None:
+    def retry_now(self, now_ms: int) -> None:
         """Retry refused messages with the next send, without waiting for the back-off."""
         if self.retry_at_ms:
             self._retry_at_ms = now_ms
@@ -479,14 +479,14 @@ class Feed:
         if sent.operation == _APPLY:
             self._floors_to_retry[sent.store] = None
             return
-        self._put_off[sent.store, sent.key] = sent.change
-        if len(self._put_off) > self.outbox.limit:
-            self._put_off.clear()
+        self._to_retry[sent.store, sent.key] = sent.change
+        if len(self._to_retry) > self.outbox.limit:
+            self._to_retry.clear()
             self._overflow()
 
     def _requeue_retries(self) -> None:
         """Requeue the messages that were waiting for a retry."""
-        to_retry, self._put_off = self._put_off, {}
+        to_retry, self._to_retry = self._to_retry, {}
         self._floors.update(self._floors_to_retry)
         self._floors_to_retry.clear()
         for (name, key), change in to_retry.items():
@@ -496,7 +496,7 @@ class Feed:
 
     def _add_background(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload]) -> bool:
         """Add the next background key. Returns False if there is none or it must wait."""
-        if len(self._put_off) >= REPLICATION_PUT_OFF_MAX_COUNT:
+        if len(self._to_retry) >= REPLICATION_PUT_OFF_MAX_COUNT:
             return False
         if self._backfills:
             backfill = self._backfills[0]

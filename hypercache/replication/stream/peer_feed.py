@@ -101,7 +101,7 @@ class PeerFeed:
         if stream is not None:
             self._send_background(stream, link, stores, now_ms)
         if feed.oversized and not oversized_before:
-            _log.warn("a record is too large for a frame to {address}: it is left out", address=link.address)
+            _log.warn("a record is too large for a frame to {address} and is not replicated", address=link.address)
         return more
 
     @property
@@ -134,7 +134,7 @@ class PeerFeed:
         except RequestError as error:
             for number in range(first, first + len(payloads)):
                 self._failed(number)
-            _log.debug("nothing can be sent to {address}: {reason}", address=link.address, reason=error)
+            _log.debug("cannot send to {address}: {reason}", address=link.address, reason=error)
 
     def answered(self, number: int, answer: Message | RequestError) -> None:
         """Handle the response to a request, or its failure."""

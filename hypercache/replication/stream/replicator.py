@@ -72,7 +72,7 @@ class RingReplicator(Sink):
     """Sends changes to the members that hold their slots. A base peer holds no slots and gets all changes.
 
     A member's feed is kept while it is offline, and its queued keys are sent as hints when it returns. If the feed overflows or the
-    member may have lost its data, `meeting` starts a sync.
+    member may have lost its data, `on_sync_needed` starts a sync.
 
     Args:
         make_feed: creates a feed. Its argument says whether the peer is extended.
@@ -83,9 +83,9 @@ class RingReplicator(Sink):
     Attributes:
         traced: the changed keys that have a trace.
         met: called with a member's id when it connects, before anything is sent to it.
-        meeting: ``meeting(node_id, known)`` is called if a member needs a sync. ``known`` is True if the member has not restarted,
-            so that only this node knows of the need.
-        parting: called with a member's id when its link is lost.
+        on_sync_needed: called with ``(node_id, known)`` if a member needs a sync. ``known`` is True if the member has not
+            restarted, so that only this node knows of the need.
+        on_link_lost: called with a member's id when its link is lost.
         remote_eviction: evicts on behalf of members that are out of memory.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
     """
@@ -106,8 +106,8 @@ class RingReplicator(Sink):
         self.ring = ring
         self.tracer = tracer
         self.met: Callable[[int], None] = _noop
-        self.meeting: Callable[[int, bool], None] = _no_sync
-        self.parting: Callable[[int], None] = _noop
+        self.on_sync_needed: Callable[[int, bool], None] = _no_sync
+        self.on_link_lost: Callable[[int], None] = _noop
         self._keyspace = keyspace
         self._changes = changes
         self._clock = clock
@@ -198,7 +198,7 @@ class RingReplicator(Sink):
         peer.feed.send_floors(self._replicated_stores())
         self.poke()
         if not same or peer.feed.overflowed:
-            self.meeting(peer.node_id, same)
+            self.on_sync_needed(peer.node_id, same)
 
     def link_down(self, link: PeerLink) -> None:
         """Keep a member's feed until it returns. A base peer's feed is dropped, since it gets a full copy then."""
@@ -210,7 +210,7 @@ class RingReplicator(Sink):
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.everyone():
             del self._peers[peer.node_id]
-        self.parting(peer.node_id)
+        self.on_link_lost(peer.node_id)
         self._check_in_sync()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
@@ -382,7 +382,7 @@ class RingReplicator(Sink):
             feed.emptied(store.name, store.keys(), change)
             if feed.incomplete_flushes > before:
                 _log.warn(
-                    "node {id} knows no flush, and {store} has too many keys to delete them all there",
+                    "node {id} does not support flushes, and {store} has too many keys to delete them all there",
                     id=peer.node_id,
                     store=store.name,
                 )
@@ -411,7 +411,7 @@ class RingReplicator(Sink):
             if peer.link is None:
                 continue
             if feed.overflowed and feed.extended:
-                self.meeting(peer.node_id, True)
+                self.on_sync_needed(peer.node_id, True)
             if feed.is_idle:
                 if feed.holds is not None and feed.is_in_sync:
                     feed.holds = None
@@ -423,7 +423,7 @@ class RingReplicator(Sink):
         if self.remote_eviction.is_due:
             # The evictions are sent with the next iteration's changes, ahead of the retries.
             for node_id in self.remote_eviction.work() & self._peers.keys():
-                self._peers[node_id].feed.hurry(now_ms)
+                self._peers[node_id].feed.retry_now(now_ms)
             more = True
         if more:
             self.poke()
@@ -545,7 +545,7 @@ def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> dict[Re
 
 
 def _no_sync(node_id: int, known: bool) -> None:
-    """Default `RingReplicator.meeting` callback that does nothing."""
+    """Default `RingReplicator.on_sync_needed` callback that does nothing."""
 
 
 def _noop(node_id: int) -> None:

@@ -72,8 +72,8 @@ class AntiEntropy:
         # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
         # slots.
         self._missed: dict[int, tuple[SlotTable, SlotTable | None]] = {}
-        replicator.meeting = self.meet
-        replicator.parting = self._abort_jobs
+        replicator.on_sync_needed = self.meet
+        replicator.on_link_lost = self._abort_jobs
 
     # Starting syncs
 
@@ -100,7 +100,7 @@ class AntiEntropy:
         job.compare(self.store_names() if stores is None else stores, slots)
         return job
 
-    def mend(self, node_id: int, pairs: Iterable[tuple[str, int]], done: Callable[[SyncJob, bool], None]) -> SyncJob:
+    def repair_slots(self, node_id: int, pairs: Iterable[tuple[str, int]], done: Callable[[SyncJob, bool], None]) -> SyncJob:
         """Sync (store, slot) pairs that are known to differ with a member."""
         job = SyncJob(self, node_id, done)
         self.jobs.setdefault(node_id, []).append(job)
@@ -217,14 +217,14 @@ class AntiEntropy:
             view: the member's ring version.
         """
         if self._has_older_ring(view):
-            return GenericError(ErrorCode.STALE_RING, 0, "this node has not heard of that ring yet")
+            return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
         store = self._store(request.store)
         if not request.slots:
             # Include slots that are still being handed over: they may yet get data, so the requester must check them.
             nonempty = self.slots_of(request.store) | (self.awaited() if store is not None else 0)
             return DigestResponse(nonempty.to_bytes(SLOTS) if nonempty else b"")
         if self._is_awaited(request.slots):
-            return GenericError(ErrorCode.STALE_RING, 0, "these slots are on their way here")
+            return GenericError(ErrorCode.STALE_RING, 0, "these slots are still being handed over to this node")
         if store is None:
             return DigestResponse(bytes([bool(each.digest) for each in request.slots]))
         result: Deferred[Message] = Deferred()

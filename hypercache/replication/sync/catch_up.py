@@ -88,7 +88,7 @@ class CatchUp:
     def start(self) -> None:
         """Start catching up. The ring may still be unknown."""
         self._started = True
-        self._look(self._ring.view)
+        self._refresh(self._ring.view)
 
     def stop(self) -> None:
         """Stop catching up."""
@@ -130,9 +130,9 @@ class CatchUp:
 
     def _ring_changed(self, old: View, new: View) -> None:
         if self._started:
-            self._look(new)
+            self._refresh(new)
 
-    def _look(self, view: View) -> None:
+    def _refresh(self, view: View) -> None:
         """Recompute the missing slots for a view and request them."""
         # A node that was declared down must catch up even before the cluster marks it as up again.
         agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
@@ -227,10 +227,10 @@ class CatchUp:
                 self._anti_entropy.sync(source, some, self._job_done)
         if self._missing:
             # Retry sources that are offline or whose job failed.
-            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._look(self._ring.view))
+            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._refresh(self._ring.view))
         elif self._syncing and self._kept and not self._reported:
             self._reported = True
-            _log.info("this node holds all that the ring gives it")
+            _log.info("this node has caught up on all its slots")
             self.on_in_sync()
 
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:

@@ -198,7 +198,7 @@ class Handover:
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))
         self.given_up += count
-        _log.warn("node {id} did not hand over {count} slots in time: they are served as they are here", id=source, count=count)
+        _log.warn("node {id} did not hand over {count} slots in time: serving them from local data", id=source, count=count)
 
     def _settle(self, source: int, slots: int) -> int:
         """Stop waiting for a node in some slots (`slots_in`); return how many of them waited for it."""

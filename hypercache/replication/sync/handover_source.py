@@ -56,7 +56,7 @@ class HandoverSource:
         _, answer = self._early.get(node_id, (0, None))
         if answer is not None and only in (None, answer):
             del self._early[node_id]
-            answer.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not heard of that ring yet"))
+            answer.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet"))
 
     def _ring_changed(self, old: View, new: View) -> None:
         for node_id, (version, answer) in list(self._early.items()):
@@ -72,9 +72,9 @@ class HandoverSource:
         # Move the writes accepted so far into the feed.
         self._changes.drain()
         self._changes.poke()
-        self._look(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS)
+        self._poll(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS)
 
-    def _look(self, node_id: int, answer: Deferred[Message], until: float) -> None:
+    def _poll(self, node_id: int, answer: Deferred[Message], until: float) -> None:
         """Respond once the feed has sent everything."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
@@ -84,4 +84,4 @@ class HandoverSource:
         elif self._clock.seconds() >= until:
             answer.callback(HandoverResponse(False))
         else:
-            self._clock.callLater(_POLL_SECONDS, self._look, node_id, answer, until)
+            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, answer, until)

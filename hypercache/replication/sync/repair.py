@@ -104,7 +104,7 @@ class Repair:
         # Suspected differences: (member, store, slot) to (time, local digest at that time, number of mismatches).
         self._mismatches: dict[tuple[int, str, int], tuple[float, int, int]] = {}
         anti_entropy.replicator.ring.changed.append(self._ring_changed)
-        self._call = Duty(self._turn, anti_entropy.clock, rests=True)
+        self._call = Duty(self._tick, anti_entropy.clock, rests=True)
         self._rest = rest_of(anti_entropy.clock)
         # Timer for the next slice of work.
         self._soon: Any = None
@@ -129,7 +129,7 @@ class Repair:
         others = view.targets(slot, count) if primary == view.own_id else (primary,)
         for node_id in others:
             if node_id != NOBODY and self._replicator.link_to(node_id) is not None:
-                self._anti_entropy.mend(node_id, [(store.name, slot)], self._repaired)
+                self._anti_entropy.repair_slots(node_id, [(store.name, slot)], self._repaired)
 
     def _ring_changed(self, old: View, new: View) -> None:
         self._planned.clear()
@@ -140,7 +140,7 @@ class Repair:
 
     # Rounds
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         """Do the next slice of work, but only once earlier requests are answered: more would only queue at a busy member."""
         self._update_tombstone_collection()
         if (self._open or self._do_some()) and self._soon is None:
@@ -148,7 +148,7 @@ class Repair:
 
     def _continue(self) -> None:
         self._soon = None
-        self._turn()
+        self._tick()
 
     def _do_some(self) -> bool:
         """Do a slice of the work that is due in this round. Returns True if more is due."""
@@ -308,7 +308,7 @@ class Repair:
         differing = compress(digests, response.slots)
         to_repair = [(name, each.slot) for each in differing if self._needs_repair(node_id, name, each.slot, each.digest, now)]
         if to_repair and not self._anti_entropy.is_syncing(node_id):
-            self._anti_entropy.mend(node_id, to_repair, self._repaired)
+            self._anti_entropy.repair_slots(node_id, to_repair, self._repaired)
 
     def _are_same(self, node_id: int, name: str, slots: Sequence[int]) -> None:
         """Record that a member's digests of some slots match."""

@@ -87,11 +87,11 @@ class RecordTransfer:
         if large:
             self._backfill(large)
         if records and not self._over:
-            self._tell(link, SlotRecords(self._store, tuple(records)), size)
+            self._send_batch(link, SlotRecords(self._store, tuple(records)), size)
         self._advance()
         return len(records)
 
-    def _tell(self, link: PeerLink, message: SlotRecords, size: int) -> None:
+    def _send_batch(self, link: PeerLink, message: SlotRecords, size: int) -> None:
         try:
             link.ask(message, self._on_response, timeout=link.factory.settings.bulk_timeout)
         except HyperCacheError:

@@ -129,7 +129,7 @@ def test_a_slot_that_hears_something_else_goes_its_own_way() -> None:
     assert [slot for slot in SLOTS if primary.unserved[slot]] == [7]
     assert "2 of the 3 replicas of hash slot 7 " in primary.refusal(7)
     assert primary.refusal(8) == ""
-    primary.give_up([7, 8])
+    primary.step_down([7, 8])
     assert primary.epochs.keys() == set(SLOTS) - {7, 8}
     assert not any((primary.owned[7], primary.unserved[7], primary.owned[8], primary.unserved[8]))
 
@@ -139,7 +139,7 @@ def test_what_was_asked_before_a_slot_began_anew_is_no_answer_to_it() -> None:
     primary = asked.primary
     primary.send()
     before, asked.node.waiting = asked.node.waiting, []
-    primary.give_up([5])
+    primary.step_down([5])
     primary.begin([5], Acting(VIEW, VIEW, 1, (1, *REPLICAS)), until=0.0, former=None)
     for message, sink in before:
         sink(QuorumCompared(tuple(HeldSlots(LEVEL, True, each.slots) for each in message.slots)))

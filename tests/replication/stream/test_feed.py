@@ -370,7 +370,7 @@ def test_what_a_full_peer_puts_off_is_told_and_sent_again_after_what_makes_room(
     assert source.produce() == []
     source.store.delete(b"7")
     source.drain()
-    source.feed.hurry(NOW_MS)
+    source.feed.retry_now(NOW_MS)
     (sent,) = source.produce()
     told = SlotRecords.decode_payload(sent[2]).records
     assert [(each.kind, each.key) for each in told if each.kind != RECORD] == [(TOMBSTONE, b"7")]
