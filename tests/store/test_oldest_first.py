@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.resp.execution.blocking import Waiting
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.store.operation_log import OperationLog
 from tests.resp.exchange import EngineClient
 
@@ -29,7 +29,7 @@ def awaited(count: int) -> None:
     """Have so many keys ready at once for who waits for them."""
     node = EngineClient()
     store = node.session.store
-    waiting = Waiting(node.server, None)
+    waiting = WaitQueues(node.server, None)
     for _ in range(MANY // count):
         for number in range(count):
             waiting._ready[store, b"%d" % number] = None
