@@ -181,7 +181,7 @@ def monitor(session: Session, args: list[bytes]) -> bytes:
 
 @_command("slowlog|get", -2, _FLAGS, "Returns the slow log's entries.")
 def slowlog_get(session: Session, args: list[bytes]) -> bytes:
-    """Answer the last slow commands: ``SLOWLOG GET [count]``."""
+    """Reply with the latest slow commands: ``SLOWLOG GET [count]``."""
     count = parse_int(args[2]) if len(args) > 2 else 10
     if count < -1:
         raise CommandError("ERR count should be greater than or equal to -1")

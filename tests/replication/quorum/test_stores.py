@@ -235,7 +235,7 @@ def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: 
     cluster.net.run(10)
     assert cluster.serving() < SLOTS
     refused = cluster.nodes[0].client().run("hypercache.store", "recover", STORE, "please")
-    assert refused.startswith(b"-ERR what was acknowledged may be lost by this")
+    assert refused.startswith(b"-ERR acknowledged writes may be lost")
     assert cluster.nodes[0].client().run("hypercache.store", "recover", STORE, "accept-loss") == b"+OK\r\n"
     cluster.served()
     for number in range(30):

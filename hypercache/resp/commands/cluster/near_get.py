@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
     class NearReads(Protocol):
-        """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.Invalidator`."""
+        """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
 
         def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
             """Subscribe ``asker`` to a key's changes. Return the slot's view and the sequence number of its next change."""
