@@ -68,6 +68,7 @@ class Saver(Sink):
         timer: Callable[[], float],
         now_hlc: Callable[[], int],
         number: int,
+        in_script: Callable[[], bool],
         log: StoreLog | None = None,
         segments: StoreSegments | None = None,
         manifest: Manifest | None = None,
@@ -83,6 +84,8 @@ class Saver(Sink):
         self._timer = timer  # monotonic clock, in seconds
         self._now_hlc = now_hlc
         self._number = number
+        self._in_script = in_script  # whether the stores may hold half of a suspended script's writes
+        self._waits_for_script = False
         self._log = log  # the log to compact, if any
         self._segments = segments
         self._manifest = manifest
@@ -115,6 +118,11 @@ class Saver(Sink):
     def flushed(self, store: Store, floor: int) -> None:
         """Count a flush."""
         self.changes += 1
+
+    def turned(self) -> None:
+        """Begin a snapshot that has waited for a script to end."""
+        if self._waits_for_script:
+            self._begin(self._number)
 
     # Scheduling
 
@@ -185,6 +193,9 @@ class Saver(Sink):
 
     def _begin(self, number: int) -> None:
         self._number = number
+        self._waits_for_script = self._in_script()
+        if self._waits_for_script:
+            return
         self._begun_ms = int(self._wall() * 1000)
         self._changes_before = self.changes
         self._pieces = frozen_pieces(self._stores(), self._levels.all())

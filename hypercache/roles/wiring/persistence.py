@@ -227,6 +227,7 @@ class LocalPersistence:
             timer=self._timer,
             now_hlc=self._clock_hlc,
             number=recovery.next_number,
+            in_script=lambda: self._changes.halfway(),
             log=self._log,
             segments=self._segments,
             manifest=self._manifest,

@@ -38,6 +38,26 @@ def test_a_snapshot_is_of_the_moment_in_which_it_was_begun() -> None:
     assert node.kept.figures()["rdb_last_bgsave_status"] == "ok"
 
 
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_snapshot_does_not_hold_half_of_a_script(ends: bool) -> None:
+    node = StoreNode(SimulatedDisk(), *LOG)
+    node.store.put(b"before", b"1")
+    node.settle()
+    before = node.held()
+    node.kept.save()
+    # The script starts while the log is rotated.
+    node.changes.halfway = lambda: True
+    node.store.put(b"first half", b"1")
+    node.pass_time(1)
+    node.settle()
+    if ends:
+        node.store.put(b"second half", b"1")
+        node.changes.halfway = lambda: False
+        node.settle()
+    assert node.again(*LOG, disk=copied(node.disk)).held() == (node.held() if ends else before)
+    assert node.kept.saving != ends
+
+
 def test_a_snapshot_is_made_in_slices_between_which_others_have_their_turn() -> None:
     node = StoreNode(SimulatedDisk(), *SNAPSHOT, tick=0.0005)
     for number in range(20_000):
