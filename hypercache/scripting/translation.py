@@ -38,6 +38,8 @@ _LIBRARIES: Final = frozenset(
 _BLOCK_STARTS: Final = frozenset((b"do", b"if", b"repeat", b"{"))
 _BLOCK_ENDS: Final = frozenset((b"end", b"until", b"}"))
 _RETURN_ENDS: Final = frozenset((*_BLOCK_ENDS, b"else", b"elseif", b";", b""))
+_BEFORE_OPERAND: Final = frozenset(b"= ( { , # return and or unpack".split())
+_CONSTANT: Final = re.compile(rb"""[\d"']|\.\d|\[[=\[]|(?:true|false)$""")
 _CALL_STARTS: Final = (b"(", b"{", b"[", b'"', b"'")
 # ``sandbox.lua`` defines these globals.
 _LIST: Final = b" __redis__list("
@@ -78,17 +80,24 @@ def translate(source: bytes) -> tuple[bytes, bytes]:
     gaps.append(source[end:])
     tokens.append(b"")
     checked = b"".join(map(bytes.__add__, gaps, tokens))
-    insertions = _insertions(tokens)
-    for start, end in _lists_with_holes(tokens):
-        tokens[start], tokens[end] = _LIST, b")"
+    insertions, replies = _insertions(tokens)
+    for start, end in _lists_with_holes(tokens, replies):
+        # ``unpack{…}`` needs the parentheses of its own call too.
+        is_argument = tokens[start - 1] == b"unpack"
+        tokens[start], tokens[end] = (b"(" + _LIST, b"))") if is_argument else (_LIST, b")")
+        if tokens[end - 1] == b",":
+            tokens[end - 1] = b" "
     for index, suffix in insertions:
         tokens[index] += suffix
     return checked, b"".join(map(bytes.__add__, gaps, tokens))
 
 
-def _insertions(tokens: list[bytes]) -> list[tuple[int, bytes]]:
-    """Return the text to insert, each with the index of the token that it follows. The last token is empty."""
-    insertions = []
+def _insertions(tokens: list[bytes]) -> tuple[list[tuple[int, bytes]], set[int]]:
+    """Return the text to insert, each with the index of the token that it follows, and where the chunk's own results start.
+
+    The last token is empty.
+    """
+    insertions, replies = [], set()
     libraries = set(_LIBRARIES)
     blocks = [_Block()]
     functions: list[_Block] = []
@@ -100,6 +109,8 @@ def _insertions(tokens: list[bytes]) -> list[tuple[int, bytes]]:
                 insertions += [(block.kept_return, _RETURN), (index - 1, b")")]
             block.kept_return = None
         if token == b"return":
+            if not functions:
+                replies.add(index + 1)
             if not functions or tokens[index + 1] in libraries:
                 block.kept_return = index
         elif token == b"local":
@@ -125,22 +136,39 @@ def _insertions(tokens: list[bytes]) -> list[tuple[int, bytes]]:
             functions[-1].parameters_end = None
         elif token == b"arg" and functions:
             functions[-1].uses_arg = True
-    return insertions
+    return insertions, replies
 
 
-def _lists_with_holes(tokens: list[bytes]) -> list[tuple[int, int]]:
-    """Return the indexes of the braces of each constructor without keys that has a ``nil``, or ends in ``...`` or a call."""
-    found, starts = [], []
+def _lists_with_holes(tokens: list[bytes], replies: set[int]) -> list[tuple[int, int]]:
+    """Return the indexes of the braces of each constructor without keys that may get another length in LuaJIT.
+
+    Those that start at ``replies`` are left out, for speed: a reply ends at its first nil.
+    """
+    found = []
+    # For each open bracket, its index and the tokens directly inside it.
+    opened: list[tuple[int, list[bytes]]] = [(0, [])]
     for end, token in enumerate(tokens):
-        if token == b"{":
-            starts.append(end)
-        elif token == b"}" and starts and end - (start := starts.pop()) <= _LIST_MAX_TOKENS:
-            items, last = set(tokens[start:end]), tokens[end - 1]
+        if token in (b")", b"]", b"}") and len(opened) > 1:
+            start, items = opened.pop()
             # In these positions a call can replace a constructor without changing how its neighbours are parsed.
-            is_operand = tokens[start - 1] in (b"=", b"(", b",", b"#") and tokens[end + 1] != b"("
-            if is_operand and items.isdisjoint((b"=", b";")) and (last in (b"...", b")") or (b"nil" in items and last != b",")):
+            is_operand = tokens[start - 1] in _BEFORE_OPERAND and tokens[end + 1] != b"(" and start not in replies
+            if token == b"}" and is_operand and end - start <= _LIST_MAX_TOKENS and _may_have_holes(items):
                 found.append((start, end))
+        opened[-1][1].append(token)
+        if token in (b"(", b"[", b"{"):
+            opened.append((end, []))
     return found
+
+
+def _may_have_holes(items: list[bytes]) -> bool:
+    """Return whether a list ends in several values, or has both constants and items that may be nil.
+
+    LuaJIT gives such a table spare array slots. ``items`` are the constructor's tokens, without those in inner brackets.
+    """
+    if not items or b"=" in items or b";" in items:
+        return False
+    constants = [_CONSTANT.match(item) is not None for item in items if item != b","]
+    return items[-1] in (b"...", b")") or b"nil" in items or (any(constants) and not all(constants))
 
 
 def _may_be_call(tokens: list[bytes], start: int, end: int) -> bool:

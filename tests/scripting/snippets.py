@@ -369,6 +369,9 @@ return {xpcall(function(...) return select('#', ...) end, error, 1)}
 return select('#', pcall(function() end))
 return {#{1,nil,3}, #{nil,nil,3}, #{1,nil}, #{1,nil,3,nil}, #{1,2,nil,4,nil,nil}, #{nil,2,nil}, #{1,2,nil,4,5,nil}, #{1,2,}}
 local function f(...) return #{...} end return {f(), f(1,nil,3), f(nil,nil,3), f(1,nil), f(1,nil,3,nil), f(nil,2,nil)}
+local function f(...) return {...} end return {#f(1,nil,3), #f(nil,2), #f(1,nil,nil,4), #f(nil,nil,3), #f(1,2,nil,4,5)}
+local function f(...) local a, b = nil or {...}, {{...}} return {#a, #b[1], select('#', unpack{...})} end return f(1,nil,nil,4)
+local a local t, u = {'x',a,'y'}, {'set','k',a,a,{b=1},a,'z',} return {#t, #u, #{1,nil,3,}, #{true,a,[[x]]}, #{'x',a}}
 local r = {pcall(function() return nil, 'why' end)} return {select('#', unpack(r)), r[3]}
 local t = {{1}, (function(...) return arg.n end)(nil, 2)} return unpack({t, nil})
 return {type(table.new), type(table.move), type(coroutine.isyieldable)}
