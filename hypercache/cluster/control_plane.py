@@ -422,7 +422,7 @@ class ControlPlane:
         if self.consensus is not None and (before.ring_version != state.ring_version or before.users is not state.users):
             # While some go by the old ring and some by the new one, commands wait on slots that change hands. And who was just made
             # a user may connect anywhere.
-            self.consensus.tell_commits()
+            self.consensus.send_commits()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
         if self._stepping_back is not None:

@@ -37,7 +37,7 @@ def is_told(identity: Identity, link: PeerLink, answer: NodeJoinResponse) -> boo
     """Say whether a member answers that another process is this node, and take note of it."""
     if (answer.status, answer.error_code) != (_REPLACED.status, _REPLACED.error_code):
         return False
-    identity.give_way(link.address)
+    identity.yield_to_duplicate(link.address)
     return True
 
 
@@ -47,7 +47,7 @@ def meet_itself(identity: Identity, address: str, link: PeerLink) -> str:
     if greeting is None or (greeting.boot, greeting.cluster_address) == own:
         return "this is the node itself"
     if not identity.clustered and own > (greeting.boot, greeting.cluster_address):
-        identity.give_way(link.address)
+        identity.yield_to_duplicate(link.address)
     return "another process runs as this node"
 
 

@@ -390,7 +390,7 @@ class Membership:
     def _remember_members(self) -> None:
         if not self.identity.clustered:
             try:
-                self.identity.note_members()
+                self.identity.record_clustered()
             except ConfigurationError as error:
                 _log.error("{reason}", reason=str(error))
 

@@ -86,7 +86,7 @@ class Identity:
         self.rival = ""
         self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
         if self._mark is None:
-            self.give_way("this machine")
+            self.yield_to_duplicate("this machine")
         try:
             self._write()
         except ConfigurationError:
@@ -112,7 +112,7 @@ class Identity:
         self.cluster_id = 0
         self._write()
 
-    def note_members(self) -> None:
+    def record_clustered(self) -> None:
         """Durably record that the cluster has other members. Raises ConfigurationError if the write fails."""
         self.clustered = True
         self._write()
@@ -137,7 +137,7 @@ class Identity:
                 directory=self._path.parent,
             )
 
-    def give_way(self, rival: str) -> None:
+    def yield_to_duplicate(self, rival: str) -> None:
         """Become read-only because a duplicate of this node is running: writes here would not be replicated."""
         if not self.rival:
             self.rival = rival

@@ -27,7 +27,7 @@ class _BreakerState(msgspec.Struct):
     tried: float = 0.0  # when the half-open probe was sent; 0 for none
 
 
-class Breakers:
+class CircuitBreakers:
     """One circuit breaker per node.
 
     A breaker opens after several consecutive failures over at least `BREAKER_GRACE_SECONDS`. After the back-off, one request probes

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.proxy.circuit_breaker import Breakers
+    from hypercache.proxy.circuit_breaker import CircuitBreakers
     from hypercache.resp.session import Session
     from hypercache.routing.forwarded_batches import ForwardedBatch
     from hypercache.wire import Message
@@ -34,7 +34,7 @@ class ProxyForwarding(Forwarding):
         link_to: Callable[[int], PeerLink | None],
         retry: Callable[[Session, list[Piece]], None],
         *,
-        breakers: Breakers,
+        breakers: CircuitBreakers,
         clock: Any,
         wrote: Callable[[Session, Iterable[bytes]], None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,

@@ -13,7 +13,7 @@ from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.proxy.filtering.view import FilterView
 from hypercache.proxy.near_cache.cache import NearCache, NearReply
 from hypercache.proxy.recent_keys import RecentKeys
-from hypercache.proxy.replica_choice import PRIMARY, Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.proxy.replica_choice import PRIMARY, HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.resp.commands.cluster.near_get import near_get, near_request
 from hypercache.resp.replies import NIL2, NIL3, error
 from hypercache.routing.forwarding import BUSY, Piece
@@ -34,16 +34,16 @@ _HEDGE: Final = 1
 _NILS: Final = frozenset((NIL2, NIL3))
 
 
-class ReadMeans(msgspec.Struct):
+class ReadOptions(msgspec.Struct):
     """The optional components of a proxy's read path."""
 
     policies: ReadPolicies
-    choice: CopyChoice
-    speeds: Speeds
+    choice: ReplicaChooser
+    speeds: LatencyTracker
     coalesce: bool = True  # whether concurrent reads of a key share one request
     near: NearCache | None = None  # None if disabled
     filters: FilterView | None = None  # the nodes' key filters; None if disabled
-    budget: Budget | None = None  # limits hedged reads; None disables hedging
+    budget: HedgeBudget | None = None  # limits hedged reads; None disables hedging
     # Keys recently written through this proxy, which are read from the primary. None if all reads go to the primary.
     recent: RecentKeys | None = None
 
@@ -117,7 +117,7 @@ class ProxyReads:
 
     def __init__(
         self,
-        means: ReadMeans,
+        means: ReadOptions,
         *,
         clock: Any,
         primary_of: Callable[[Any, int], int],

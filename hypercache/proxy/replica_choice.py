@@ -48,7 +48,7 @@ class ReadPolicies:
         return self._named.get(store, self._default)
 
 
-class Speeds:
+class LatencyTracker:
     """Read latency per node. `threshold` estimates the given ``percentile``; 0 disables that."""
 
     def __init__(self, percentile: float, rng: random.Random) -> None:
@@ -94,7 +94,7 @@ class Speeds:
             known.pop(node, None)
 
 
-class Budget:
+class HedgeBudget:
     """Token bucket that limits hedged requests to a fraction of all requests."""
 
     def __init__(self, share: float = HEDGE_EXTRA_SHARE, burst: float = HEDGE_BURST_COUNT) -> None:
@@ -116,10 +116,10 @@ class Budget:
         return True
 
 
-class CopyChoice:
+class ReplicaChooser:
     """Chooses the replica to read from. ``usable`` returns whether a node is linked and its breaker is closed."""
 
-    def __init__(self, speeds: Speeds, usable: Callable[[int], bool]) -> None:
+    def __init__(self, speeds: LatencyTracker, usable: Callable[[int], bool]) -> None:
         self._speeds = speeds
         self._usable = usable
         self._turn = 0

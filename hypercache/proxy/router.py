@@ -8,7 +8,7 @@ from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
-from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadMeans
+from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
 from hypercache.resp.placement import CROSS_SLOT, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.any_node import AnyNode
-    from hypercache.proxy.circuit_breaker import Breakers
+    from hypercache.proxy.circuit_breaker import CircuitBreakers
     from hypercache.resp.table import Command
     from hypercache.routing.router import Call, Done, Ring
 
@@ -45,8 +45,8 @@ class ProxyRouter(Router):
         replicas: int,
         link_to: Callable[[int], PeerLink | None],
         clock: Any,
-        breakers: Breakers,
-        means: ReadMeans,
+        breakers: CircuitBreakers,
+        means: ReadOptions,
         anywhere: AnyNode,
         get: Command,
         timeout: float = FORWARD_TIMEOUT_SECONDS,

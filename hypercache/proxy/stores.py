@@ -38,7 +38,7 @@ class _InternalSession(msgspec.Struct, frozen=True):
     tracking: None = None
 
 
-class ClusterQuestions:
+class ClusterClient:
     """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
@@ -104,7 +104,7 @@ class _Waiter(msgspec.Struct, eq=False):
 class ProxyStores:
     """Named stores on a proxy (`hypercache.resp.contracts.NamedStores`). The local stores hold no data."""
 
-    def __init__(self, questions: ClusterQuestions, keyspace: Keyspace) -> None:
+    def __init__(self, questions: ClusterClient, keyspace: Keyspace) -> None:
         self._questions = questions
         self._keyspace = keyspace
 
@@ -175,7 +175,7 @@ class ProxyStores:
 class ProxyMembers:
     """Cluster members on a proxy (`hypercache.resp.contracts.ClusterMembers`)."""
 
-    def __init__(self, questions: ClusterQuestions, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
+    def __init__(self, questions: ClusterClient, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
         self._questions = questions
         self._own_id = own_id
         self._slots_held = slots_held

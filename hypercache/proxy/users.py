@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.proxy.stores import ClusterQuestions
+    from hypercache.proxy.stores import ClusterClient
     from hypercache.resp.acl.users import Change, Users
 
 _STALE = b"-STALE "
@@ -21,7 +21,7 @@ _STALE = b"-STALE "
 class ProxyUsers:
     """Keeps a proxy's users in sync with the cluster state."""
 
-    def __init__(self, questions: ClusterQuestions, users: Users) -> None:
+    def __init__(self, questions: ClusterClient, users: Users) -> None:
         self._questions = questions
         self._users = users
         users.keeper = self

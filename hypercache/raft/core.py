@@ -135,7 +135,7 @@ class Raft:
         return self.log.may_campaign(self.node_id)
 
     @property
-    def hears_leader(self) -> bool:
+    def has_live_leader(self) -> bool:
         """Whether this node leads, or heard from a leader within an election timeout.
 
         If so it denies votes (dissertation, 4.2.3).
@@ -189,7 +189,7 @@ class Raft:
             return
         if not self.promotable:
             raise RaftError("a node that does not vote cannot lead")
-        if self.options.lease_ticks and self.hears_leader and self.log.configuration.members() != (self.node_id,):
+        if self.options.lease_ticks and self.has_live_leader and self.log.configuration.members() != (self.node_id,):
             raise RaftError("the previous leader's lease may still be valid")
         self.has_ready = True
         if not self.options.pre_vote:
@@ -276,7 +276,7 @@ class Raft:
         self.has_ready = True
         role.transfer(target)
 
-    def tell_commits(self) -> None:
+    def send_commits(self) -> None:
         """On the leader, send the commit index to all followers now, regardless of `Options.prompt_commits`."""
         if isinstance(self.role, Leader):
             self.has_ready = True

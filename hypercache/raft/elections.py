@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 def on_vote_request(raft: Raft, sender: int, message: VoteRequest, exchange: int) -> None:
     """Grant at most one vote per term, and only to a candidate whose log is up to date."""
-    if message.term >= raft.term and raft.hears_leader and not message.transfer:
+    if message.term >= raft.term and raft.has_live_leader and not message.transfer:
         # Also deny in the current term, which a stray response may have raised. Otherwise leases would be unsafe.
         raft.outbox.reply(sender, VoteResponse(raft.term, False), exchange)
         return
@@ -35,7 +35,7 @@ def on_pre_vote_request(raft: Raft, sender: int, message: PreVoteRequest, exchan
     granted = (
         message.term > raft.term
         and _knows_members(raft)
-        and not raft.hears_leader
+        and not raft.has_live_leader
         and raft.log.up_to_date(message.last_log_index, message.last_log_term)
     )
     raft.outbox.reply(sender, PreVoteResponse(message.term if granted else raft.term, granted), exchange)

@@ -67,7 +67,7 @@ class Leader:
         if self._ticks % options.heartbeat_ticks == 0:
             self.replication.heartbeat()
         else:
-            self.replication.tell_commits()
+            self.replication.send_commits()
             self.replication.send_withheld()
 
     def _quorum_active(self) -> bool:

@@ -54,7 +54,7 @@ class Replication:
         for progress in self.progress.values():
             progress.due = True
 
-    def tell_commits(self) -> None:
+    def send_commits(self) -> None:
         """Make the next flush send a message to the followers that do not know the commit index."""
         committed = self._raft.log.committed
         for progress in self.progress.values():

@@ -214,9 +214,9 @@ class Consensus:
         self.raft.transfer_leadership(target)
         self.stir()
 
-    def tell_commits(self) -> None:
+    def send_commits(self) -> None:
         """Have the others hear at once of what is committed, if this node leads: else with the next entries or heartbeat."""
-        self.raft.tell_commits()
+        self.raft.send_commits()
         self.stir()
 
     def campaign(self) -> None:

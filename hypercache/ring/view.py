@@ -147,7 +147,7 @@ class View:
         pending_slots = 0 if self.pending is None else _lists_with(self.pending, node_id, count)
         return self.held_by(count) & (_lists_with(self.table, node_id, count) | pending_slots)
 
-    def comes_to_own(self, count: int) -> int:
+    def slots_to_own(self, count: int) -> int:
         """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""
         if self.pending is None:
             return 0

@@ -49,7 +49,7 @@ from hypercache.roles.wiring.sharding import Sharing
 from hypercache.roles.wiring.stats import NodeFigures, ProcessFigures
 from hypercache.roles.wiring.storage_tier import StorageTier
 from hypercache.storage_tier.loading.loaders import loader_named
-from hypercache.storage_tier.loading.read_through import Loading
+from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.store import EvictionPolicy, Keyspace, built_in_policies, policy_named
 from hypercache.wire import Capability
 
@@ -207,11 +207,11 @@ class NodeService(Role):
         self.sharing.back(tier)
         return tier
 
-    def _make_loading(self, server: ServerContext) -> Loading | None:
+    def _make_loading(self, server: ServerContext) -> OriginSource | None:
         loader = loader_named(self.settings, self._basis.plugins.loaders, self._reactor)
         if loader is None:
             return None
-        loading = Loading(
+        loading = OriginSource(
             self._basis.stopwatch.watched(ILoader, loader, self.settings.loading.loader),
             self.settings.loading,
             keyspace=self.keyspace,

@@ -25,9 +25,9 @@ from hypercache.roles.process.tuning import too_slow
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.stats import identity_figures, link_figures
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
-from hypercache.storage_tier.server.reads import Serving
+from hypercache.storage_tier.server.reads import ReadHandler
 from hypercache.storage_tier.server.type_probe import holds_typed_values
-from hypercache.storage_tier.server.writes import Intake
+from hypercache.storage_tier.server.writes import WriteHandler
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
@@ -56,7 +56,7 @@ class StorageService(Role):
 
         # What it keeps, and in what.
         self.backend = backend_named(settings, basis.plugins.backends, reactor)
-        self.intake = Intake(
+        self.intake = WriteHandler(
             self.backend,
             node_id=self.identity.node_id,
             batch=settings.storage.batch,
@@ -64,7 +64,7 @@ class StorageService(Role):
             wall=time.time,
             clock=reactor,
         )
-        self.serving = Serving(
+        self.serving = ReadHandler(
             self.backend, settings.cluster.max_frame, node_id=self.identity.node_id, wall=time.time, clock=reactor
         )
 
@@ -227,7 +227,7 @@ class StorageService(Role):
 class _Receiving:
     """What `Peering` asks of a node's replication: a storage node takes what others send, and sends nothing by itself."""
 
-    def __init__(self, intake: Intake, serving: Serving) -> None:
+    def __init__(self, intake: WriteHandler, serving: ReadHandler) -> None:
         self.replicator = self.changes = intake
         self._serving = serving
 

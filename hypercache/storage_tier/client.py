@@ -27,7 +27,7 @@ _RESP: Final = 2
 _ONE_BULK: Final = re.compile(rb"\*1\r\n\$(\d+)\r\n")
 
 
-class Asking:
+class StorageClient:
     """Sends read requests to storage nodes.
 
     The Deferreds fail with RequestError on a lost link or a timeout, and with BackendError if the storage node returns an error.

@@ -16,7 +16,7 @@ from hypercache.net.outage_log import Outage
 from hypercache.resp.execution.local_run import MUST_WAIT
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
-from hypercache.storage_tier.client import Asking, first_failure
+from hypercache.storage_tier.client import StorageClient, first_failure
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.server.reads import TOO_LARGE
 from hypercache.storage_tier.write_behind.back_pressure import BackPressure
@@ -41,7 +41,7 @@ class _Fetch:
 
     __slots__ = ("asking", "keys", "store", "then", "waiters")
 
-    def __init__(self, store: Store, asking: Asking) -> None:
+    def __init__(self, store: Store, asking: StorageClient) -> None:
         self.store = store
         self.asking = asking
         # Called after all waiters have been notified.
@@ -81,8 +81,8 @@ class ReadThrough:
         links: Callable[[], list[PeerLink]],
         queue: WriteBehind,
         keyspace: Keyspace,
-        asking: Asking,
-        patient: Asking,
+        asking: StorageClient,
+        patient: StorageClient,
         *,
         clock: Any,
     ) -> None:

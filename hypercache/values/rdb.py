@@ -437,7 +437,7 @@ def has_deadlines(data: bytes) -> bool:
     return data[:1] in (b"\x18", b"\x19")
 
 
-def is_sound(data: bytes, checksum: Callable[[bytes], int]) -> bool:
+def is_valid_dump(data: bytes, checksum: Callable[[bytes], int]) -> bool:
     """Return whether a dump has a supported version and a valid checksum."""
     if len(data) < _FOOTER.size:
         return False

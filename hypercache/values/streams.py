@@ -44,7 +44,7 @@ def trim_limit(packing: Packing) -> int:
     return min(100 * packing.stream_node_max_entries or 10_000, 1_000_000)
 
 
-def id_behind(before: Id) -> Id | None:
+def id_after(before: Id) -> Id | None:
     """Return the next id, or None after the last possible one."""
     if before[1] < LAST[1]:
         return before[0], before[1] + 1

@@ -27,7 +27,7 @@ def test_an_identity_is_made_once_and_each_start_has_a_higher_boot_number(tmp_pa
     assert (first.is_new, first.boot, first.cluster_id, first.clustered) == (True, 1, 0, False)
     assert 0 < first.node_id < 1 << 64
     first.adopt_cluster(7)
-    first.note_members()
+    first.record_clustered()
     first.close()
     for boot in (2, 3):
         again = open_identity(tmp_path / "a" / "b")

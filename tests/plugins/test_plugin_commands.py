@@ -15,7 +15,7 @@ from hypercache.resp.replies import OK, bulk, integer, nil
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import EVERYWHERE, Command, Needs, command
 from hypercache.slots import SLOTS
-from hypercache.storage_tier.loading.read_through import Loading
+from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.wire.messages import CommandReply
 from tests.resp.exchange import NOW_MS, EngineClient, request
 from tests.routing.routes import Net
@@ -123,7 +123,7 @@ def loaded() -> tuple[EngineClient, Origin]:
     client, origin = EngineClient(), Origin()
     client.server.table = client.server.table.extended([reverse, fill])
     client.connect()
-    loading = Loading(
+    loading = OriginSource(
         origin,
         LoadingSettings(ttl=10.0),
         keyspace=client.keyspace,

@@ -9,12 +9,12 @@ from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.tracking import TrackedElsewhere
 from hypercache.limits import MAX_FRAME_BYTES
 from hypercache.proxy.any_node import AnyNode
-from hypercache.proxy.circuit_breaker import Breakers
+from hypercache.proxy.circuit_breaker import CircuitBreakers
 from hypercache.proxy.near_cache.cache import NearCache
-from hypercache.proxy.near_cache.invalidator import NearPusher
-from hypercache.proxy.reads import ReadMeans
+from hypercache.proxy.near_cache.invalidator import Invalidator
+from hypercache.proxy.reads import ReadOptions
 from hypercache.proxy.recent_keys import RecentKeys
-from hypercache.proxy.replica_choice import Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.proxy.replica_choice import HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.proxy.router import ProxyRouter
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.ring import View
@@ -114,14 +114,14 @@ class ProxyWire(Wire):
         return [frame.commands for frame in sent]
 
 
-def pusher_of(node: Node) -> NearPusher:
+def pusher_of(node: Node) -> Invalidator:
     """Return what tells near caches of a node's changes."""
     if node.server.near is None:
         clock = node.net.clock
         changes = Changes(node.keyspace, clock)
-        node.server.near = NearPusher(changes, clock=clock, view_of=lambda slot: 1)
+        node.server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
         node.handler = CommandHandler(node.server, node.server.table, clock=clock, wall=node.net.wall, after=changes.poke)
-    assert isinstance(node.server.near, NearPusher)
+    assert isinstance(node.server.near, Invalidator)
     return node.server.near
 
 
@@ -169,18 +169,18 @@ class Proxy:
         self.server.table = table = built_in_commands()
         self.server.trackers.clock = net.clock
         self.tracked = TrackedElsewhere(self.server.trackers)
-        self.breakers = Breakers(net.clock, failures=failures)
+        self.breakers = CircuitBreakers(net.clock, failures=failures)
         self.near = NearCache(budget=near, max_age=max_age, clock=net.clock)
-        self.speeds = Speeds(percentile, rng)
+        self.speeds = LatencyTracker(percentile, rng)
         policies = ReadPolicies(policy)
-        means = ReadMeans(
+        means = ReadOptions(
             policies,
-            CopyChoice(self.speeds, lambda node: self.link_to(node) is not None and not self.breakers.is_open(node)),
+            ReplicaChooser(self.speeds, lambda node: self.link_to(node) is not None and not self.breakers.is_open(node)),
             self.speeds,
             coalesce,
             self.near if near else None,
             filters,
-            Budget() if percentile else None,
+            HedgeBudget() if percentile else None,
             RecentKeys(net.clock, seconds=1.0, most=1000) if percentile or policies.reads_copies else None,
         )
         self.wires: dict[int, ProxyWire] = {node: ProxyWire(self, node) for node in net.nodes}
@@ -195,7 +195,7 @@ class Proxy:
             anywhere=self.anywhere,
             get=table.commands["get"],
         )
-        self.pushers: dict[int, NearPusher] = {}
+        self.pushers: dict[int, Invalidator] = {}
         for number, node in net.nodes.items():
             self.pushers[number] = pusher_of(node)
             self.near.link_up(self.wires[number])  # type: ignore[arg-type]

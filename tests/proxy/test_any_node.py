@@ -9,7 +9,7 @@ from hypercache.cluster_state.state import ControlState, Level, Member, MemberSt
 from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.any_node import AnyNode
-from hypercache.proxy.stores import ClusterQuestions, ProxyMembers, ProxyStores
+from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.resp.definitions import StoreRequest
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.wire import ErrorCode
@@ -103,7 +103,7 @@ class Whole:
         identity: Any = None
         self.follower = Follower(identity)
         anywhere = AnyNode(lambda: [1], lambda node: self.link, clock=net.clock)  # type: ignore[arg-type,return-value]
-        self.questions = ClusterQuestions(
+        self.questions = ClusterClient(
             anywhere, self.proxy.server.table, self.proxy.keyspace, self.follower, clock=net.clock, timeout=5.0
         )
         self.stores = self.proxy.server.stores = ProxyStores(self.questions, self.proxy.keyspace)

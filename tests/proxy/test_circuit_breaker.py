@@ -5,12 +5,12 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 
 from hypercache.limits import BREAKER_GRACE_SECONDS
-from hypercache.proxy.circuit_breaker import Breakers
+from hypercache.proxy.circuit_breaker import CircuitBreakers
 
 
-def opened(clock: Clock) -> Breakers:
+def opened(clock: Clock) -> CircuitBreakers:
     """Return breakers that leave node 1 alone, from now on."""
-    breakers = Breakers(clock, failures=3, backoff=0.5, backoff_max=1.5, patience=5.0)
+    breakers = CircuitBreakers(clock, failures=3, backoff=0.5, backoff_max=1.5, patience=5.0)
     for _ in range(5):
         breakers.failed(1, clock.seconds())
     clock.advance(BREAKER_GRACE_SECONDS)
@@ -21,7 +21,7 @@ def opened(clock: Clock) -> Breakers:
 
 def test_a_node_is_left_alone_after_failures_in_a_row_that_took_a_while() -> None:
     clock = Clock()
-    breakers = Breakers(clock, failures=3, backoff=0.5)
+    breakers = CircuitBreakers(clock, failures=3, backoff=0.5)
     for _ in range(10):
         breakers.failed(1, clock.seconds())
     assert breakers.allows(1)
@@ -34,7 +34,7 @@ def test_a_node_is_left_alone_after_failures_in_a_row_that_took_a_while() -> Non
 
 def test_an_answer_in_between_makes_the_failures_begin_anew() -> None:
     clock = Clock()
-    breakers = Breakers(clock, failures=3, backoff=0.5)
+    breakers = CircuitBreakers(clock, failures=3, backoff=0.5)
     for _ in range(20):
         breakers.failed(1, clock.seconds())
         breakers.failed(1, clock.seconds())
@@ -45,7 +45,7 @@ def test_an_answer_in_between_makes_the_failures_begin_anew() -> None:
 
 def test_few_failures_open_nothing_however_long_they_take() -> None:
     clock = Clock()
-    breakers = Breakers(clock, failures=3)
+    breakers = CircuitBreakers(clock, failures=3)
     breakers.failed(1, clock.seconds())
     clock.advance(100)
     breakers.failed(1, clock.seconds())
@@ -55,7 +55,7 @@ def test_few_failures_open_nothing_however_long_they_take() -> None:
 def test_requests_that_time_out_count_from_when_they_were_sent() -> None:
     clock = Clock()
     clock.advance(10)
-    breakers = Breakers(clock, failures=3)
+    breakers = CircuitBreakers(clock, failures=3)
     for _ in range(3):
         breakers.failed(1, clock.seconds() - 5)
     assert not breakers.allows(1)
@@ -99,7 +99,7 @@ def test_a_try_of_which_nothing_is_heard_is_followed_by_another_one() -> None:
 
 def test_nobody_is_left_alone_where_that_is_switched_off() -> None:
     clock = Clock()
-    breakers = Breakers(clock, failures=0)
+    breakers = CircuitBreakers(clock, failures=0)
     for _ in range(100):
         breakers.failed(1, clock.seconds())
         clock.advance(1)

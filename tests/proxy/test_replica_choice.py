@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from hypercache.errors import ConfigurationError
 from hypercache.limits import HEDGE_SAMPLES_MIN_COUNT
 from hypercache.proxy.recent_keys import RecentKeys
-from hypercache.proxy.replica_choice import NEAREST, PRIMARY, REPLICA, Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.proxy.replica_choice import NEAREST, PRIMARY, REPLICA, HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.resp.replies import NIL2, OK, bulk
 from hypercache.wire.codes import CommandFlag
 from tests.proxy.proxies import Proxy
@@ -199,7 +199,7 @@ def test_policies_are_named_by_store_and_what_is_none_is_refused() -> None:
 
 
 def test_the_fastest_copy_is_read_and_others_now_and_then() -> None:
-    speeds = Speeds(0, random.Random(1))
+    speeds = LatencyTracker(0, random.Random(1))
     for node, seconds in ((1, 0.003), (2, 0.001), (3, 0.002)):
         speeds.record(node, seconds)
     chosen = [speeds.fastest([1, 2, 3]) for _ in range(1000)]
@@ -207,18 +207,18 @@ def test_the_fastest_copy_is_read_and_others_now_and_then() -> None:
     assert set(chosen) == {1, 2, 3}
     # One that nothing is known of is tried.
     assert speeds.fastest([2, 4]) == 4 or speeds.fastest([2, 4]) == 4
-    choice = CopyChoice(speeds, lambda node: node != 2)
+    choice = ReplicaChooser(speeds, lambda node: node != 2)
     assert choice.choose(NEAREST, 1, [1, 2, 3], frozenset((1, 2, 3))) in (1, 3)
     assert choice.choose(NEAREST, 1, [2], frozenset((2,))) == 1
 
 
 def test_a_copy_that_is_not_level_is_not_read() -> None:
-    choice = CopyChoice(Speeds(0, random.Random(1)), lambda node: True)
+    choice = ReplicaChooser(LatencyTracker(0, random.Random(1)), lambda node: True)
     assert {choice.choose(REPLICA, 1, [1, 2, 3], frozenset((1, 3))) for _ in range(5)} == {3}
 
 
 def test_a_threshold_is_the_percentile_of_the_last_reads_of_one_node() -> None:
-    speeds = Speeds(90.0, random.Random(1))
+    speeds = LatencyTracker(90.0, random.Random(1))
     for number in range(HEDGE_SAMPLES_MIN_COUNT - 1):
         speeds.record(1, 0.01 + number / 1000)
     assert speeds.threshold(1) is None
@@ -232,7 +232,7 @@ def test_a_threshold_is_the_percentile_of_the_last_reads_of_one_node() -> None:
 
 
 def test_a_budget_is_a_share_of_what_is_asked_and_is_not_saved_up_for_ever() -> None:
-    budget = Budget(share=0.1, burst=2.0)
+    budget = HedgeBudget(share=0.1, burst=2.0)
     assert [budget.spend(), budget.spend()] == [True, False]
     for _ in range(100):
         budget.earn()

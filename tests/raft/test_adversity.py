@@ -450,7 +450,7 @@ def test_a_leader_can_have_everybody_hear_at_once_of_what_is_committed() -> None
     group.settle()
     assert [group[node].data for node in (2, 3)] == [[], []]
     for node in (1, 2):
-        group.raft(node).tell_commits()
+        group.raft(node).send_commits()
     assert not group.raft(2).ready().messages, "a follower has nothing to tell"
     group.settle()
     assert [group[node].data for node in (2, 3)] == [[b"for all"]] * 2

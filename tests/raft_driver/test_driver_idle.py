@@ -61,7 +61,7 @@ def test_ticks_that_piled_up_are_no_silence_after_a_message() -> None:
     group.run(10 * LATENCY_SECONDS)
     group.cut.add(2)
     group.run(8 * TICK_SECONDS)
-    assert group[2].driver.raft.hears_leader
+    assert group[2].driver.raft.has_live_leader
 
 
 def test_heartbeats_come_every_tick_again_when_the_rest_ends() -> None:

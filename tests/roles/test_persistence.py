@@ -122,7 +122,7 @@ def begun(directory: Path, *, clustered: bool = False) -> Any:
     """Have a node found its cluster; return its id and the cluster's."""
     node = Started(directory)
     if clustered:
-        node.identity.note_members()
+        node.identity.record_clustered()
     node.stop()
     return node.identity.node_id, node.identity.cluster_id
 

@@ -8,7 +8,7 @@ import pytest
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.tracking import TrackedElsewhere
-from hypercache.proxy.near_cache.invalidator import NearPusher
+from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk
 from hypercache.routing.command_handler import CommandHandler
@@ -62,7 +62,7 @@ class Told:
         server = node.server
         changes = self.changes[number] = Changes(node.keyspace, clock)
         server.trackers.clock = clock
-        server.near = NearPusher(changes, clock=clock, view_of=lambda slot: 1)
+        server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
         self.elsewhere[number] = TrackedElsewhere(server.trackers)
         self.tracked[number] = TrackingSink(server.trackers, changes)
         node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.poke)

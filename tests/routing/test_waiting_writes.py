@@ -9,7 +9,7 @@ import pytest
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARD_WAITS_MAX_COUNT
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
-from hypercache.storage_tier.write_behind.blocked_writes import Room
+from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 
@@ -24,7 +24,7 @@ class Sluice:
 
     def __init__(self, clock: Any, timeout: float = 1000.0) -> None:
         self.open = 0
-        self.room = Room(timeout=timeout, trouble=lambda: "it is down", clock=clock)
+        self.room = BlockedWrites(timeout=timeout, trouble=lambda: "it is down", clock=clock)
 
     def hold(self, entries: object, requests: object, done: object) -> bool:
         return False

@@ -16,11 +16,11 @@ from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.resp import built_in_commands
 from hypercache.slots import slot_of
 from hypercache.storage_tier import StoredRecord
-from hypercache.storage_tier.client import Asking
+from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.records import latest
-from hypercache.storage_tier.server.reads import Serving
-from hypercache.storage_tier.server.writes import Intake
+from hypercache.storage_tier.server.reads import ReadHandler
+from hypercache.storage_tier.server.writes import WriteHandler
 from hypercache.storage_tier.write_behind.queue import QueueFile
 from hypercache.storage_tier.write_behind.service import WriteBehind
 from hypercache.store import Keyspace
@@ -135,10 +135,10 @@ class StorageNode:
     def __init__(self, clock: Clock, max_frame: int = 1 << 20) -> None:
         self.clock = clock
         self.backend = MemoryBackend()
-        self.intake = Intake(
+        self.intake = WriteHandler(
             self.backend, node_id=100, batch=100, skew_max_ms=60_000, wall=lambda: NOW_MS / 1000 + clock.seconds(), clock=clock
         )
-        self.serving = Serving(self.backend, max_frame, node_id=100, wall=lambda: NOW_MS / 1000, clock=clock)
+        self.serving = ReadHandler(self.backend, max_frame, node_id=100, wall=lambda: NOW_MS / 1000, clock=clock)
         self.links: list[Link] = []
 
     def link(self, node_id: int = 100) -> Link:
@@ -247,8 +247,8 @@ class Node:
             lambda: [link for link in self.links.values() if link.usable],
             self.queue,
             self.keyspace,
-            Asking(5.0),
-            Asking(60.0),
+            StorageClient(5.0),
+            StorageClient(60.0),
             clock=reactor,
         )
         self.queue.start()

@@ -11,7 +11,7 @@ from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
 from hypercache.storage_tier.read_through import UNREADABLE
-from hypercache.storage_tier.server.reads import UNAVAILABLE, Serving
+from hypercache.storage_tier.server.reads import UNAVAILABLE, ReadHandler
 from hypercache.wire.messages import Command, CommandReply, GenericError
 from tests.storage_tier.nodes import NOW_MS, Context, Node, StorageNode, ThreadlessReactor
 
@@ -277,7 +277,7 @@ def test_a_storage_node_answers_what_it_was_asked_and_nothing_else(one: StorageN
         assert serve(one, bad).replies.startswith(b"-ERR")
     assert isinstance(serve(one, b"*1\r\n$4\r\nPI"), GenericError)
     assert isinstance(serve(one, b"*2\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n", member=False), GenericError)
-    assert isinstance(one.serving, Serving)
+    assert isinstance(one.serving, ReadHandler)
 
 
 def test_a_backend_that_cannot_be_read_says_whether_to_ask_again(one: StorageNode) -> None:

@@ -75,7 +75,7 @@ def test_a_cut_stops_one_direction_or_both_and_nobody_else(one_way: bool) -> Non
         wire.send(1, sender, to)
     wire.numbers()
     assert {(sender, to) for sender, to, _ in wire.came} == ({(2, 1), (3, 1), (2, 3)} if one_way else {(2, 3)})
-    wire.network.mend(pairs)
+    wire.network.heal_pairs(pairs)
     wire.send(1)
     assert (1, 2, 0) in (wire.numbers() and wire.came)
 
@@ -84,7 +84,7 @@ def test_mending_one_cut_leaves_another() -> None:
     wire = Wire()
     first = wire.network.separate([1], [2])
     second = wire.network.separate([1], [2, 3])
-    wire.network.mend(second)
+    wire.network.heal_pairs(second)
     assert wire.network.cut == set(first)
     wire.network.heal()
     assert not wire.network.cut

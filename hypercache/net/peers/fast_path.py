@@ -75,7 +75,7 @@ class Taking:
         """Return whether the compiled core may handle frames now."""
         link = self.peer
         # Responses to a base peer must stay in order, and its error count resets only when the decoder sees a valid frame.
-        allowed = link.member if link.extended else not (self.answering.pending or self._decoder.has_faults)
+        allowed = link.member if link.extended else not (self.answering.pending or self._decoder.has_errors)
         return allowed and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
 
     def lacking(self) -> int:

@@ -385,7 +385,7 @@ class PeerLink(SendingLink):
         try:
             self._dispatcher.dispatch(decoded, now_ms)
             while decoder.stopped and not self.ended:
-                decoded = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_back()))
+                decoded = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_buffered()))
                 self._dispatcher.dispatch(decoded, now_ms)
             factory.before_answers()
         finally:

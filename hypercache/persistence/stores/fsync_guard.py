@@ -47,7 +47,7 @@ class LogGuard:
         return sum(store.floor for store in self._stores() if store.level != QUORUM)
 
 
-class FullDisk:
+class DiskFullPressure:
     """Rejects writes before they run while the disk is full, so that no client reads a rejected write.
 
     It is a `hypercache.resp.contracts.Pressure` that never blocks.

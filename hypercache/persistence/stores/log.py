@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
-    from hypercache.persistence.stores.synced_epochs import StoreLevels
+    from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
     from hypercache.store.replica import Record
 
@@ -59,7 +59,7 @@ class StoreLog(Sink):
         changes: Changes,
         *,
         stores: Callable[[], Iterable[Store]],
-        levels: StoreLevels,
+        levels: SyncedEpochs,
         fsync: int,
         clock: Any,
         now_hlc: Callable[[], int],

@@ -28,7 +28,7 @@ from hypercache.persistence.stores.records import (
     levels_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
-from hypercache.persistence.stores.synced_epochs import FoundLevels
+from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
 from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
@@ -134,7 +134,7 @@ class StoreRecovery:
         self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
         self.next_number = 1
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
-        self.levels: dict[str, FoundLevels] = {}  # synced epochs of quorum stores by name; valid only if `complete`
+        self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
         self.cut_bytes = 0  # size of the torn tail of the last segment
 
     def steps(self) -> Iterator[None]:
@@ -168,7 +168,7 @@ class StoreRecovery:
         self.next_number = expected
         self.complete = self._is_complete()
 
-    def put_right(self) -> None:
+    def repair(self) -> None:
         """Durably remove obsolete files and truncate a torn tail.
 
         Raises DiskFullError if the manifest cannot be updated for that, and OSError on a disk error.
@@ -460,7 +460,7 @@ class StoreRecovery:
                 self.levels.pop(message.store, None)
             store.created = max(store.created, created)
         elif levels is not None:
-            self.levels.setdefault(message.store, FoundLevels(store.created, {})).slots.update(levels)
+            self.levels.setdefault(message.store, RecoveredEpochs(store.created, {})).slots.update(levels)
         else:
             raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.manifest import Manifest
     from hypercache.persistence.stores.log import StoreLog
     from hypercache.persistence.stores.segments import StoreSegments
-    from hypercache.persistence.stores.synced_epochs import StoreLevels
+    from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
 
     Saved = Callable[[str | None], None]
@@ -61,7 +61,7 @@ class Saver(Sink):
         boot: int,
         *,
         stores: Callable[[], Iterable[Store]],
-        levels: StoreLevels,
+        levels: SyncedEpochs,
         journal: JournalThread,
         clock: Any,
         wall: Callable[[], float],

@@ -26,24 +26,24 @@ if TYPE_CHECKING:
             """Call ``done`` when all changes so far are durable, or with an error reply if the disk is full."""
 
 
-class FoundLevels(NamedTuple):
+class RecoveredEpochs(NamedTuple):
     """A store's synced epochs as recovered from disk."""
 
     created: int  # log index at which the store was created
     slots: dict[int, int]  # synced epoch by slot
 
 
-class StoreLevels:
+class SyncedEpochs:
     """Persists the synced epochs of a node's quorum stores (`hypercache.replication.quorum.contracts.QuorumPersistence`)."""
 
     def __init__(self) -> None:
         # Whether acknowledgements wait for the disk, so that the next start recovers all acknowledged writes.
         self.waits = False
         self._log: WaitingLog | None = None
-        self._found: Mapping[str, FoundLevels] = {}
+        self._found: Mapping[str, RecoveredEpochs] = {}
         self._tracked: dict[str, Levels] = {}
 
-    def begin(self, found: Mapping[str, FoundLevels], log: WaitingLog | None) -> None:
+    def begin(self, found: Mapping[str, RecoveredEpochs], log: WaitingLog | None) -> None:
         """Set the recovered epochs and the log to wait for."""
         self._found, self._log = found, log
         self.waits = log is not None

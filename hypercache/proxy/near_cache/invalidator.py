@@ -48,7 +48,7 @@ class _Tracked(msgspec.Struct):
     whole: bool = False  # whether a whole-store invalidation is pending
 
 
-class NearPusher(Sink):
+class Invalidator(Sink):
     """Tracks the keys that near caches hold and invalidates them. Joins `Changes` as a sink on first use.
 
     The state per near cache is limited. Above `NEAR_TRACKED_MAX_COUNT` keys of a store, the oldest is invalidated. Above
@@ -252,7 +252,7 @@ class LinkReads:
 
     is_plain = caching = False
 
-    def __init__(self, pusher: NearPusher, peer: Any, *, tells_own: bool) -> None:
+    def __init__(self, pusher: Invalidator, peer: Any, *, tells_own: bool) -> None:
         self._pusher = pusher
         self._peer = peer
         self._tells_own = tells_own

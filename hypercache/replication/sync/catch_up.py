@@ -146,7 +146,7 @@ class CatchUp:
             return
         length = view.table.length
         held, kept = view.has(length), view.held_by(length)
-        gained = kept & ~held | view.comes_to_own(length)
+        gained = kept & ~held | view.slots_to_own(length)
         lost, self._kept = self._kept & ~kept, kept
         orphans = agreed.served_by(agreed.syncing | {NOBODY})
         # A replica that got in sync meanwhile may have received more since this node compared with it.

@@ -17,7 +17,7 @@ from hypercache.resp.lua.shebang import read_header
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, bulks, described, nil, set_of, simple, text
 from hypercache.resp.table import command, container
 from hypercache.scripting.libraries import Library, LibraryFunction, duplicate_function
-from hypercache.values.rdb import dump_libraries, is_sound, restore_libraries
+from hypercache.values.rdb import dump_libraries, is_valid_dump, restore_libraries
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -240,7 +240,7 @@ def restore(session: Session, args: list[bytes]) -> None:
     policy = args[3].upper() if len(args) == 4 else b"APPEND"
     if policy not in _POLICIES:
         raise CommandError("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    if not is_sound(args[2], crc64):
+    if not is_valid_dump(args[2], crc64):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     libraries = _libraries(session)
     try:

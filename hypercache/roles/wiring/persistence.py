@@ -18,12 +18,12 @@ from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
 from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
 from hypercache.persistence.manifest import Manifest
-from hypercache.persistence.stores.fsync_guard import FullDisk, LogGuard
+from hypercache.persistence.stores.fsync_guard import DiskFullPressure, LogGuard
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.persistence.stores.recovery import StoreRecovery
 from hypercache.persistence.stores.saver import Saver, save_points
 from hypercache.persistence.stores.segments import ALWAYS, FSYNC, StoreSegments
-from hypercache.persistence.stores.synced_epochs import StoreLevels
+from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.stores import RefusingLog
 from hypercache.roles.process.tuning import report_failure
@@ -93,7 +93,7 @@ class LocalPersistence:
         # are read.
         self.complete = False
         self.stamp = 0  # the latest stamp that was found: what was kept is as old as that
-        self.levels = StoreLevels()  # the synced epochs of stores of level `quorum`
+        self.levels = SyncedEpochs()  # the synced epochs of stores of level `quorum`
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
         self._segments: StoreSegments | None = None
@@ -182,7 +182,7 @@ class LocalPersistence:
         """Go on from what was read: write what changes from now on."""
         recovery, settings, keyspace = self._recovery, self._settings, self._keyspace
         assert recovery is not None, "it is read first"
-        recovery.put_right()
+        recovery.repair()
         node_id, boot = self._identity.node_id, self._identity.boot
         self.stamp, self.complete = recovery.stamp, recovery.complete
         for store in keyspace.kept():
@@ -213,7 +213,7 @@ class LocalPersistence:
                 failed=self._failed,
             )
             if fsync == ALWAYS:
-                keyspace.guard_stores(partial(self._guard, self._log, FullDisk(self._log, self._reactor)))
+                keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
         self.levels.begin(recovery.levels if recovery.complete else {}, self._log if self._must_wait else None)
         self._saver = Saver(
             disk,
@@ -243,7 +243,7 @@ class LocalPersistence:
         self._check.start(PERSIST_CHECK_SECONDS, now=False)
         self._tell_loaded(recovery)
 
-    def _guard(self, log: StoreLog, full: FullDisk, store: Store) -> LogGuard:
+    def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard:
         """Have a store's writes wait for the disk, and refused while that is full."""
         store.pressure = full
         return LogGuard(log, self._keyspace.kept, store)

@@ -8,14 +8,14 @@ from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.net.peers.handlers import ToldHandler
 from hypercache.proxy.any_node import AnyNode
-from hypercache.proxy.circuit_breaker import Breakers
+from hypercache.proxy.circuit_breaker import CircuitBreakers
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.cache import NearCache
-from hypercache.proxy.reads import ReadMeans
+from hypercache.proxy.reads import ReadOptions
 from hypercache.proxy.recent_keys import RecentKeys
-from hypercache.proxy.replica_choice import Budget, CopyChoice, ReadPolicies, Speeds
+from hypercache.proxy.replica_choice import HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.proxy.router import ProxyRouter
-from hypercache.proxy.stores import ClusterQuestions, ProxyMembers, ProxyStores
+from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
 from hypercache.roles.wiring.notifications import tell_clients
@@ -68,24 +68,24 @@ class Proxying:
         self.ring.changed.append(self.near.ring_changed)
         # What nodes say that they do not hold; None where nobody asks.
         self.filtering = Filtering(self.ring, clock=reactor) if chosen.filters else None
-        self.breakers = Breakers(
+        self.breakers = CircuitBreakers(
             reactor,
             failures=chosen.breaker_failures,
             backoff=chosen.breaker_backoff,
             backoff_max=chosen.breaker_backoff_max,
             patience=settings.cluster.forward_timeout,
         )
-        self._speeds = Speeds(chosen.hedge_percentile, rng)
+        self._speeds = LatencyTracker(chosen.hedge_percentile, rng)
         policies = ReadPolicies(chosen.read_from, chosen.read_from_stores)
         hedges = chosen.hedge_percentile > 0
-        self._means = ReadMeans(
+        self._means = ReadOptions(
             policies,
-            CopyChoice(self._speeds, self._may_ask),
+            ReplicaChooser(self._speeds, self._may_ask),
             self._speeds,
             chosen.coalesce,
             self.near if chosen.near_cache else None,
             None if self.filtering is None else self.filtering.view,
-            Budget() if hedges else None,
+            HedgeBudget() if hedges else None,
             RecentKeys(reactor, seconds=REPLICA_RECENT_SECONDS, most=REPLICA_RECENT_MAX_COUNT)
             if hedges or policies.reads_copies
             else None,
@@ -114,7 +114,7 @@ class Proxying:
             timeout=timeout,
             tracer=self._tracer,
         )
-        self._questions = ClusterQuestions(
+        self._questions = ClusterClient(
             self._anywhere, server.table, self._keyspace, self._follower, clock=self._reactor, timeout=timeout
         )
         self._stores = ProxyStores(self._questions, self._keyspace)

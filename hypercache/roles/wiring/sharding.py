@@ -12,7 +12,7 @@ from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.peers.handlers import ToldHandler
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
-from hypercache.proxy.near_cache.invalidator import NearPusher
+from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum.handlers import quorum_handlers
 from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
@@ -145,7 +145,7 @@ class Sharing:
         )
         server.copies = WaitService(server, written, self._reactor)
         server.sections["quorum"] = self.quorum.figures
-        server.near = near = NearPusher(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
+        server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
         server.sections["near"] = near.figures
         filtering = Filtering(self.ring, clock=self._reactor, keyspace=self._keyspace, changes=self.replication.changes)
         server.sections["filters"] = filtering.figures

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_PATIENCE_SECONDS
 from hypercache.net.reactor.periodic import Duty
-from hypercache.storage_tier.client import Asking
+from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
-from hypercache.storage_tier.write_behind.backfill import Filling
+from hypercache.storage_tier.write_behind.backfill import Backfill
 from hypercache.storage_tier.write_behind.queue import QueueFile
 from hypercache.storage_tier.write_behind.service import WriteBehind
 from hypercache.wire import NodeType
@@ -50,11 +50,11 @@ class StorageTier:
         # What the storage tier has not taken yet.
         self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
         timeout = settings.storage.timeout
-        asking, patient = Asking(timeout), Asking(max(timeout, STORAGE_PATIENCE_SECONDS))
+        asking, patient = StorageClient(timeout), StorageClient(max(timeout, STORAGE_PATIENCE_SECONDS))
         self.reading = ReadThrough(self._links, self.queue, keyspace, asking, patient, clock=reactor)
         rate = settings.replication.rebalance_rate
         # Sees to it that every storage node has everything.
-        self.filling = Filling(
+        self.filling = Backfill(
             keyspace,
             self.queue,
             self.reading,
@@ -103,7 +103,7 @@ class StorageTier:
             "storage_nodes_linked": len(self._links()),
             "storage_nodes_failing": sum(bool(sender.failures) for sender in senders),
             "storage_queue_keys": len(self.queue.pending),
-            "storage_keys_refused": len(self.queue.aside),
+            "storage_keys_refused": len(self.queue.rejected),
             "storage_keys_fetched": self.reading.fetched,
             "storage_keys_found": self.reading.found,
             "storage_writes_waiting": len(self.queue.room),

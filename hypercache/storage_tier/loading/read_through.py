@@ -114,7 +114,7 @@ class _LoadGroup:
             self._done(self._error)
 
 
-class Loading:
+class OriginSource:
     """A `hypercache.resp.contracts.Source` that fills misses in the configured stores from one loader."""
 
     def __init__(

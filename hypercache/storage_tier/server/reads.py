@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.factory import PeerContext
 
-    Reading = Callable[["Serving", str, list[bytes]], Deferred[bytes]]
+    Reading = Callable[["ReadHandler", str, list[bytes]], Deferred[bytes]]
 
 _log = Logger()
 _RESP: Final = 2
@@ -59,7 +59,7 @@ UNAVAILABLE: Final = "TRYAGAIN the storage backend cannot be read now"
 
 
 @implementer(IMessageHandler)
-class Serving:
+class ReadHandler:
     """Handles Command messages on a storage node."""
 
     message_type = Command.TYPE
@@ -244,9 +244,9 @@ def _check_count(keys: list[bytes]) -> None:
 
 
 _HANDLERS: Final[Mapping[bytes, Reading]] = {
-    FETCH: Serving._fetch,
-    PARTS: Serving._parts,
-    FLOOR: Serving._floor,
-    STAMPS: Serving._stamps,
-    FILLED: Serving._filled,
+    FETCH: ReadHandler._fetch,
+    PARTS: ReadHandler._parts,
+    FLOOR: ReadHandler._floor,
+    STAMPS: ReadHandler._stamps,
+    FILLED: ReadHandler._filled,
 }

@@ -39,7 +39,7 @@ REJECTED_SINGLE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_L
 
 
 @implementer(IReplicator)
-class Intake:
+class WriteHandler:
     """Writes received changes to the backend, and acknowledges each once it is stored.
 
     For the links it takes the roles of both `hypercache.changes.apply.Applier` and the replicator. A storage node sends no changes,

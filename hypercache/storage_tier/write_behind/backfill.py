@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.storage_tier.client import Asking
+    from hypercache.storage_tier.client import StorageClient
     from hypercache.storage_tier.read_through import ReadThrough
     from hypercache.storage_tier.write_behind.service import WriteBehind
     from hypercache.store import Keyspace, Store
@@ -67,7 +67,7 @@ class _StorageNode:
         self.queried_at = 0.0
 
 
-class Filling:
+class Backfill:
     """Compares records with the storage nodes and queues the missing ones. ``rate`` is the limit in bytes per second."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Filling:
         keyspace: Keyspace,
         queue: WriteBehind,
         reading: ReadThrough,
-        asking: Asking,
+        asking: StorageClient,
         *,
         members: Callable[[], Mapping[int, int]],
         link_to: Callable[[int], PeerLink | None],

@@ -32,7 +32,7 @@ class _Waiter(msgspec.Struct, eq=False):
     done: Done
 
 
-class Room:
+class BlockedWrites:
     """FIFO queue of blocked commands.
 
     Commands wait as long as the storage tier makes progress. After ``timeout`` without progress, all of them fail, and new ones

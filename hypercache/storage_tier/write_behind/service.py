@@ -24,7 +24,7 @@ from hypercache.limits import STORAGE_BATCH_MAX_BYTES, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier.records import StoredRecord
-from hypercache.storage_tier.write_behind.blocked_writes import Room
+from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
 from hypercache.storage_tier.write_behind.deltas import LargeValues
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange, QueueFile
@@ -75,11 +75,11 @@ class WriteBehind(Sink):
         self._is_backed = kept_there
         self._thread: JournalThread | None = None
         self.senders: dict[int, Sender] = {}  # by storage node
-        self.aside = RejectedChanges(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
-        self._index = QueueIndex(self.aside)
+        self.rejected = RejectedChanges(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
+        self._index = QueueIndex(self.rejected)
         self.pending = self._index.pending  # by store and key, the number of the unacknowledged change
         self._large_values = LargeValues(self._send_large, clock=clock)
-        self.room = Room(timeout=settings.timeout, trouble=self.trouble, clock=clock)
+        self.room = BlockedWrites(timeout=settings.timeout, trouble=self.trouble, clock=clock)
         # `solo`: this node has the only copy of its data. `failing`: the last commit failed and is being retried.
         self.solo = self.failing = False
         works = "the queue for the storage tier can be written again"
@@ -127,7 +127,7 @@ class WriteBehind(Sink):
         """Commit the buffered changes and close the queue. Its contents are sent after the next start."""
         for sender in self.senders.values():
             sender.stop()
-        self.aside.stop()
+        self.rejected.stop()
         self._large_values.stop()
         self.room.close()
         done: Deferred[None] = Deferred()
@@ -187,7 +187,7 @@ class WriteBehind(Sink):
     @property
     def moving(self) -> int:
         """The number of pending changes, not counting rejected ones."""
-        return self.length - len(self.aside)
+        return self.length - len(self.rejected)
 
     @property
     def full(self) -> bool:
@@ -199,8 +199,8 @@ class WriteBehind(Sink):
         if not self.senders:
             return "no storage node is a member of the cluster"
         troubles = [trouble for sender in self.senders.values() if (trouble := sender.trouble)]
-        if self.aside:
-            troubles.append(f"{len(self.aside)} records are refused, which its log names")
+        if self.rejected:
+            troubles.append(f"{len(self.rejected)} records are refused, which its log names")
         return "; ".join(troubles) or "it does not answer"
 
     def oldest_stamp(self) -> int:
@@ -384,7 +384,7 @@ class WriteBehind(Sink):
     def _retry_rejected(self, numbers: list[int]) -> None:
         def found(some: list[QueuedChange]) -> None:
             for queued in some:
-                if queued.number in self.aside:
+                if queued.number in self.rejected:
                     self._buffered.setdefault(queued.name, queued)
             self._commit()
 

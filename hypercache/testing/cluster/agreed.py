@@ -122,7 +122,7 @@ class GroupMember:
     def turn(self) -> None:
         """Do nothing: there is no pending work."""
 
-    def tell_commits(self) -> None:
+    def send_commits(self) -> None:
         """Do nothing: entries reach the other members after a random delay."""
 
     def start(self) -> None:

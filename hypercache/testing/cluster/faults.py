@@ -149,7 +149,7 @@ class ClusterNemesis:
         duration = self._late()
         self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {duration:.3f} s")
         wires = self._world.wires
-        self._scheduler.after(duration, wires.mend, wires.separate(some, others, one_way=one_way))
+        self._scheduler.after(duration, wires.heal_pairs, wires.separate(some, others, one_way=one_way))
 
     def _reset(self) -> None:
         one, other = self._random.sample(list(self._world.hosts), 2)

@@ -35,11 +35,11 @@ class MemoryIdentity(msgspec.Struct):
         self.cluster_id = cluster_id
         self.clustered = self.clustered or joined
 
-    def give_way(self, rival: str) -> None:
+    def yield_to_duplicate(self, rival: str) -> None:
         """Record that another process runs as this node."""
         self.rival = rival
 
-    def note_members(self) -> None:
+    def record_clustered(self) -> None:
         """Record that there are other members."""
         self.clustered = True
 

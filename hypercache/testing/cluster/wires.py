@@ -193,9 +193,9 @@ class Wires(Partitions):
             if {end.host.number, end.peer.number} == {one, other}:
                 end.cut()
 
-    def mend(self, pairs: Iterable[tuple[int, int]]) -> None:
+    def heal_pairs(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Heal the partition between some pairs of nodes."""
-        super().mend(pairs)
+        super().heal_pairs(pairs)
         self._find_ways()
 
     def heal(self) -> None:

@@ -153,7 +153,7 @@ class DataNemesis:
         self._end(duration, node.wake)
         if self._random.random() < 0.5:
             others = [other for other in self._world.nodes if other != node.id]
-            self._end(duration + 2.0, self._world.network.mend, self._world.network.separate([node.id], others))
+            self._end(duration + 2.0, self._world.network.heal_pairs, self._world.network.separate([node.id], others))
 
     def _isolate(self) -> None:
         node, random = self._victim(), self._random
@@ -162,8 +162,8 @@ class DataNemesis:
         pairs = self._world.network.separate([node.id], target)
         if random.random() < 0.3:
             kept = random.choice((0, 1))
-            self._world.network.mend(pair for pair in pairs if (pair[0] == node.id) == kept)
-        self._end(self._late(), self._world.network.mend, pairs)
+            self._world.network.heal_pairs(pair for pair in pairs if (pair[0] == node.id) == kept)
+        self._end(self._late(), self._world.network.heal_pairs, pairs)
 
     def _split(self) -> None:
         nodes = list(self._world.nodes)
@@ -172,7 +172,7 @@ class DataNemesis:
         half = self._random.randrange(1, len(nodes))
         some = nodes[:half] + [CONTROL] * (self._random.random() < 0.3)
         others = [node for node in (*nodes, CONTROL) if node not in some]
-        self._end(self._late(), self._world.network.mend, self._world.network.separate(some, others))
+        self._end(self._late(), self._world.network.heal_pairs, self._world.network.separate(some, others))
 
     def _lag(self) -> None:
         world, node = self._world, self._victim()
@@ -181,7 +181,7 @@ class DataNemesis:
         self._end(duration, world.lagging.discard, node.id)
         if self._random.random() < 0.5:
             others = [other for other in world.nodes if other != node.id]
-            self._end(duration, world.network.mend, world.network.separate([node.id], others))
+            self._end(duration, world.network.heal_pairs, world.network.separate([node.id], others))
         if self._random.random() < 0.5:
             world.marked_down.add(node.id)
             world.control.mark_down(node.id)
@@ -225,7 +225,7 @@ class DataNemesis:
         if self._random.random() < 0.6:
             # Put the old leader's followers on one side of a partition.
             others = [node for node in world.nodes if node not in misled]
-            self._end(duration, world.network.mend, world.network.separate(misled, others))
+            self._end(duration, world.network.heal_pairs, world.network.separate(misled, others))
 
     def _storm(self) -> None:
         network = self._world.network

@@ -54,7 +54,7 @@ class FaultScripts:
             pairs += world.network.separate([old], [CONTROL])
 
         def end() -> None:
-            world.network.mend(pairs)
+            world.network.heal_pairs(pairs)
             world.lagging.difference_update((old, mate))
             world.marked_down.discard(old)
             if variant == "lead":
@@ -88,10 +88,10 @@ class FaultScripts:
             successor = world.control.state.acting[slot].primary
             others = [other for other in (*world.nodes, CONTROL) if other != successor]
             more = world.network.separate([successor], others) if successor else []
-            world.network.mend(pair for pair in pairs if pair not in more and successor not in pair)
-            self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(more + pairs))
+            world.network.heal_pairs(pair for pair in pairs if pair not in more and successor not in pair)
+            self._after(random.uniform(3.0, 7.0), lambda: world.network.heal_pairs(more + pairs))
 
-        self._when(lambda: self._serves_but(slot, old), random.uniform(0.1, 1.5), turn, lambda: world.network.mend(pairs))
+        self._when(lambda: self._serves_but(slot, old), random.uniform(0.1, 1.5), turn, lambda: world.network.heal_pairs(pairs))
 
     def flap(self) -> None:
         """An isolated primary writes and immediately starts a new epoch. It is reachable for a while, then isolated again."""
@@ -105,7 +105,7 @@ class FaultScripts:
 
         def turn() -> None:
             world.control.mark_down(old)
-            self._after(0.5, lambda: world.network.mend(pairs))
+            self._after(0.5, lambda: world.network.heal_pairs(pairs))
             self._when(serves, random.uniform(0.1, 1.0), lose, lambda: None)
 
         def serves() -> bool:
@@ -113,7 +113,7 @@ class FaultScripts:
 
         def lose() -> None:
             more = world.network.separate([old], [*others, CONTROL])
-            self._after(random.uniform(3.0, 6.0), lambda: world.network.mend(more))
+            self._after(random.uniform(3.0, 6.0), lambda: world.network.heal_pairs(more))
 
         self._after(random.uniform(0.2, 1.0), turn)
 
@@ -142,7 +142,7 @@ class FaultScripts:
 
         def end() -> None:
             world.lagging.discard(old)
-            world.network.mend(pairs)
+            world.network.heal_pairs(pairs)
 
         def ready() -> bool:
             epoch = world.nodes[old].epochs.get(slot)
@@ -175,14 +175,14 @@ class FaultScripts:
             return node.is_running and epoch is not None and epoch.serves and not epoch.ready
 
         def end() -> None:
-            world.network.mend(pairs)
+            world.network.heal_pairs(pairs)
 
         def restart() -> None:
             node.die(durable=True, stale=False)
             node.start()
             # The planned replicas receive none of its writes after the restart.
             unheard = world.network.separate([first], [each for each in lists[slot] if each not in state.acting[slot].active])
-            self._after(random.uniform(3.0, 7.0), lambda: world.network.mend(unheard))
+            self._after(random.uniform(3.0, 7.0), lambda: world.network.heal_pairs(unheard))
             self._when(serves_again, random.uniform(0.0, 0.6), end, end)
 
         self._when(is_ready, 0.0, restart, end)

@@ -135,7 +135,7 @@ class Nemesis:
         one_way = self._random.random() < 0.3
         self._group.note(f"{some} and {others} are cut{' one way' if one_way else ''}")
         pairs = network.separate(some, others, one_way=one_way)
-        self._lasts(8.0, lambda: network.mend(pairs))
+        self._lasts(8.0, lambda: network.heal_pairs(pairs))
 
     def _pause(self) -> None:
         node = self._some_node()

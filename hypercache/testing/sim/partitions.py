@@ -16,7 +16,7 @@ class Partitions:
         return bool(self.cut) and (sender, receiver) in self.cut
 
     def separate(self, some: Iterable[int], others: Iterable[int], *, one_way: bool = False) -> list[tuple[int, int]]:
-        """Partition two groups; ``one_way`` blocks only traffic from the first. Returns the newly blocked pairs, for `mend`."""
+        """Partition two groups; ``one_way`` blocks only traffic from the first. Returns the newly blocked pairs."""
         pairs = [(here, there) for here in some for there in others if here != there]
         if not one_way:
             pairs += [(there, here) for here, there in pairs]
@@ -24,6 +24,6 @@ class Partitions:
         self.cut.update(new)
         return new
 
-    def mend(self, pairs: Iterable[tuple[int, int]]) -> None:
+    def heal_pairs(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Unblock some pairs."""
         self.cut.difference_update(pairs)

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from hypercache.config import LoadingSettings
 from hypercache.resp.replies import NIL2, OK, bulk
 from hypercache.slots import slot_of
-from hypercache.storage_tier.loading.read_through import Loading
+from hypercache.storage_tier.loading.read_through import OriginSource
 from tests.replication.quorum.quorums import STORE, Cluster
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class Origin:
 
 def load_into(cluster: Cluster, origin: Origin) -> None:
     for node in cluster.nodes:
-        loading = Loading(
+        loading = OriginSource(
             origin,
             LoadingSettings(stores=(STORE,), ttl=60.0, beta=0.0),
             keyspace=node.keyspace,

@@ -12,7 +12,7 @@ from hypercache.core import COMPILED
 from hypercache.store.eviction import LeastFrequentlyUsed
 from hypercache.values.crc64 import crc64
 from hypercache.values.listpack import listpack
-from hypercache.values.rdb import is_sound, restore
+from hypercache.values.rdb import is_valid_dump, restore
 from tests.resp.commands.types.test_strings_against_redis import Pair
 
 if TYPE_CHECKING:
@@ -241,7 +241,7 @@ OLD = {
 def test_what_old_releases_packed_is_read(name: str) -> None:
     data = bytes.fromhex(OLD[name]) + b"\x06\x00"
     dumped = data + crc64(data).to_bytes(8, "little")
-    assert is_sound(dumped, crc64)
+    assert is_valid_dump(dumped, crc64)
     value = restore(dumped)
     assert (dict(value) if name == "zipmap" else list(value)) == (
         {b"name": b"bob", b"a": b"1"} if name == "zipmap" else [b"a", b"12345"]

@@ -16,7 +16,7 @@ from hypercache.errors import ConfigurationError, PluginError
 from hypercache.interfaces import ILoader
 from hypercache.resp import built_in_commands
 from hypercache.storage_tier.loading.loaders import loader_named
-from hypercache.storage_tier.loading.read_through import Loaded, Loading
+from hypercache.storage_tier.loading.read_through import Loaded, OriginSource
 from tests.resp.exchange import NOW_MS, EngineClient, request
 from tests.store.stores import NOW, make_keyspace
 
@@ -60,7 +60,7 @@ class Cache:
         self.keyspace = make_keyspace()
         self.origin = Origin()
         self.changes = 0
-        self.loading = Loading(
+        self.loading = OriginSource(
             self.origin,
             LoadingSettings(**{"ttl": 10.0, "beta": 0.0, **settings}),
             keyspace=self.keyspace,
@@ -412,7 +412,7 @@ def test_clients_wait_for_their_key_alone_and_hear_of_faults_in_the_place_of_the
     origin, clock = Origin(), Clock()
     settings = LoadingSettings(ttl=10.0)
     wall, rng = (lambda: NOW_MS / 1000), random.Random(1)
-    loading = Loading(origin, settings, keyspace=client.keyspace, clock=clock, wall=wall, rng=rng, changed=lambda: None)
+    loading = OriginSource(origin, settings, keyspace=client.keyspace, clock=clock, wall=wall, rng=rng, changed=lambda: None)
     loading.attach()
     assert client.run("SET", "here", "v") == b"+OK\r\n"
     assert client.run("GET", "here") == b"$1\r\nv\r\n"

@@ -12,7 +12,7 @@ from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.replies import OK, error
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier import StoredRecord
-from hypercache.storage_tier.write_behind.blocked_writes import Room
+from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.service import NOT_DURABLE, REFUSED
 from tests.storage_tier.nodes import NOW_MS, StorageNode, ThreadlessReactor
 from tests.storage_tier.tier_nodes import TierNode
@@ -264,7 +264,7 @@ class Waiters:
 
     def __init__(self, reactor: ThreadlessReactor, timeout: float = 5.0) -> None:
         self.reactor = reactor
-        self.room = Room(timeout=timeout, trouble=lambda: "why", clock=reactor)
+        self.room = BlockedWrites(timeout=timeout, trouble=lambda: "why", clock=reactor)
         self.open = 0
         self.told: list[str | None] = []
 

@@ -252,7 +252,7 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     assert values(storage) == {key: value for key, value in values(other).items() if key not in storage.backend.fault_of}
     lines = [formatEvent(event) for event in events]
     assert [line for line in lines if "rejected a record" in line] == [f"the backend rejected a record: b'7' in default: {fault}"]
-    assert len(node.queue.aside) == storage.intake.refused == 2
+    assert len(node.queue.rejected) == storage.intake.refused == 2
     # It is nowhere else: it must not go from memory.
     assert node.queue.is_pending("default", b"7")
     assert not node.queue.is_pending("default", b"8")
@@ -261,13 +261,13 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     storage.backend.fault_of = {b"7": fault}
     node.put(b"7", b"later")
     node.until(lambda: not node.queue._index.names)
-    assert len(node.queue.aside) == 2
+    assert len(node.queue.rejected) == 2
     storage.backend.fault_of = {}
     reactor.advance(STORAGE_REFUSED_SECONDS)
     node.level()
     assert values(storage)[b"7"] == b"later"
     assert values(storage)[b"31"] == b"v"
-    assert not node.queue.aside
+    assert not node.queue.rejected
 
 
 def test_a_write_that_fails_in_the_last_moment_of_an_outage_is_no_refusal(
@@ -297,7 +297,7 @@ def test_what_was_refused_is_there_after_the_node_has_died(start: Callable[..., 
     for key in (b"bad", b"good"):
         told = node.put(key, b"v")
         wait_for(node, told)
-    node.until(lambda: b"good" in values(storage) and len(node.queue.aside))
+    node.until(lambda: b"good" in values(storage) and len(node.queue.rejected))
     node.kill()
     storage.backend.fault_of = {}
     again = start(storage)
@@ -313,7 +313,7 @@ def test_a_backend_that_refuses_everything_is_waited_for(start: Callable[..., No
     for number in range(30):
         node.put(b"%d" % number, b"v")
     node.until(lambda: node.queue.senders[100].failures > 3)
-    assert not node.queue.aside
+    assert not node.queue.rejected
     storage.backend.fault = None
     node.level()
     assert len(values(storage)) == 30

@@ -12,7 +12,7 @@ from hypercache.resp.commands.keys.keys import look_up
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, bulk, nil
 from hypercache.resp.table import Needs, command
-from hypercache.values.rdb import dump, has_deadlines, is_sound, is_string, restore
+from hypercache.values.rdb import dump, has_deadlines, is_string, is_valid_dump, restore
 
 if COMPILED:
     from hypercache.core._compiled import crc64 as crc64
@@ -75,7 +75,7 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     ttl_ms = parse_int(args[2])
     if ttl_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
-    if not is_sound(args[3], crc64):
+    if not is_valid_dump(args[3], crc64):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     try:
         value = restore(args[3])

@@ -13,7 +13,7 @@ from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_i
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
-from hypercache.values.streams import LAST, Id, Stream, id_behind, trim_limit
+from hypercache.values.streams import LAST, Id, Stream, id_after, trim_limit
 from hypercache.values.streams import ZERO as FIRST_ID
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
     last = value.last_id
     if wanted[0] > last[0] or (wanted[0] < last[0] and not choose):
         return wanted
-    following = id_behind(last)
+    following = id_after(last)
     return following if choose or (following is not None and following[0] == wanted[0]) else None
 
 

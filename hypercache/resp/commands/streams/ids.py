@@ -7,7 +7,7 @@ from typing import Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.replies import array, bulk, bulks
-from hypercache.values.streams import LAST, ZERO, Entry, Id, id_before, id_behind
+from hypercache.values.streams import LAST, ZERO, Entry, Id, id_after, id_before
 
 _INVALID: Final = "ERR Invalid stream ID specified as stream command argument"
 _UINT64_MAX: Final = (1 << 64) - 1
@@ -46,7 +46,7 @@ def parse_range(first: bytes, last: bytes) -> tuple[Id, Id]:
 def parse_first(argument: bytes) -> Id:
     """Parse the start of a range into an inclusive ID."""
     entry, excluded = parse_bound(argument)
-    found = id_behind(entry) if excluded else entry
+    found = id_after(entry) if excluded else entry
     if found is None:
         raise CommandError("ERR invalid start ID for the interval")
     return found

@@ -18,7 +18,7 @@ from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Blocks, command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values.members import cost_of
-from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, id_behind
+from hypercache.values.streams import UNKNOWN, Group, Id, Pending, Stream, id_after
 from hypercache.values.streams import ZERO as FIRST_ID
 
 if TYPE_CHECKING:
@@ -155,7 +155,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
             )
         after = (FIRST_ID if value is None else value.last_id) if given == b"$" else parse_id(given)
-        wanted.append((key, value, id_behind(after)))
+        wanted.append((key, value, id_after(after)))
     found, repeats = [], Repeats(session)
     for key, value, begin in wanted:
         if value is not None and begin is not None and value.top_id >= begin and len(value):
@@ -220,7 +220,7 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
 
 def _deliver(value: Stream, group: Group, reading: _ReadOptions, now_ms: int) -> bytes:
     """Return the next entries and mark them as pending."""
-    begin = id_behind(group.last_id)
+    begin = id_after(group.last_id)
     entries = value.range(begin, count=reading.count) if begin is not None else []
     for entry, _ in entries:
         if group.entries_read != UNKNOWN and not value.has_gap_from(entry):
@@ -235,7 +235,7 @@ def _deliver(value: Stream, group: Group, reading: _ReadOptions, now_ms: int) ->
 
 def _history(session: Session, value: Stream, group: Group, reading: _ReadOptions, after: Id) -> bytes:
     """Return a consumer's unacknowledged entries."""
-    begin = id_behind(after)
+    begin = id_after(after)
     pending = group.consumers[reading.consumer].pending
     found = []
     for entry in islice(pending.within(begin), reading.count or None) if begin is not None else ():
