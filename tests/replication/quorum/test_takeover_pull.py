@@ -38,7 +38,7 @@ def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
 def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
     """Return what a primary of five has of the key when it has taken the slot from two that are ahead of it."""
     asked: list[tuple[int, Any, Any]] = []
-    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, stir=lambda: None)
+    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, schedule_send=lambda: None)
     node.is_linked = lambda node_id: node_id in replicas
     node.ask = lambda *question: not asked.append(question)
     replicas = {}
