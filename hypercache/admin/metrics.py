@@ -1,6 +1,6 @@
-"""Every metric that `/metrics` has: its name, its kind, where `/stats` has the same, and what it says.
+"""Declarations of all metrics in `/metrics`: name, type, key in `/stats` and help text.
 
-The tables of docs/reference/metrics.md are made of this (`hypercache.admin.document`).
+The tables in docs/reference/metrics.md are generated from them (`hypercache.admin.document`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from hypercache.net.metrics import LINK_COUNTERS
 
 
 class Kind(Enum):
-    """What Prometheus calls it."""
+    """A Prometheus metric type."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -25,13 +25,13 @@ class Figure(msgspec.Struct, frozen=True):
     """A metric."""
 
     key: str  # its key in its section of `/stats`
-    name: str  # Prometheus' name, without ``_total``
+    name: str  # the Prometheus name, without ``_total``
     kind: Kind
     help: str
 
     @property
     def shown(self) -> str:
-        """The name that `/metrics` has."""
+        """The name as it appears in `/metrics`."""
         return f"{self.name}_total" if self.kind is Kind.COUNTER else self.name
 
 
@@ -39,7 +39,7 @@ class Section(msgspec.Struct, frozen=True):
     """The metrics of a section of `/stats`."""
 
     figures: tuple[Figure, ...]
-    label: str = ""  # what tells several things of the section apart, ``store`` for one; empty where there is one
+    label: str = ""  # the label that distinguishes instances, such as ``store``; empty if there is only one
 
 
 _COUNTER: Final = Kind.COUNTER
@@ -211,7 +211,7 @@ REPLICATION: Final = Section(
             _COUNTER,
             "Keys evicted because another member had no room for copies.",
         ),
-        # Those below are of the feeds that there are: they become less when one ends.
+        # These gauges are sums over the current feeds, so they decrease when a feed ends.
         Figure(
             "hypercache_full_copies",
             "hypercache_replication_full_copies",
@@ -275,4 +275,4 @@ SECTIONS: Final = {
     "storage": STORAGE,
     "quorum": QUORUM,
 }
-"""What is told of a section as it stands there, where the role has it."""
+"""The sections that are exported unchanged from `/stats`, if the role has them."""

@@ -1,1 +1,1 @@
-"""Commands that run where their keys are: this node, another one, or several."""
+"""Request routing: runs each command on the node or nodes that serve its keys."""

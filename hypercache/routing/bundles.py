@@ -1,7 +1,7 @@
-"""Commands of many connections that one node is sent in one message (`hypercache/core/engine/forwarding.pxi` gathers them).
+"""Slow path for bundles: commands of many connections that are forwarded to one node in one message.
 
-Short bundles over a link that is known, and replies without an error, never get here.
-What is no plain reply is seen to one by one, as `hypercache.routing.forwarding` does it.
+`hypercache/core/engine/forwarding.pxi` builds bundles. It also sends small ones over known links and delivers error-free replies.
+This module handles the remaining cases per command, through `hypercache.routing.forwarding`.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _log = Logger()
 
 
 class Bundles:
-    """Sends bundles, and has those of their commands looked at that need it.
+    """Sends bundles, and handles the replies that the compiled core cannot.
 
     Args:
-        timeout: how long a command may take, in seconds.
-        reads: what a proxy has under way (`hypercache.proxy.batches.Batches`); None at a node.
+        timeout: the timeout of a command, in seconds.
+        reads: a proxy's in-flight reads (`hypercache.proxy.batches.Batches`); None on a node.
 
     Attributes:
-        post: where compiled code puts what is to leave; None where there is no such code.
+        post: the compiled queue of commands to forward; None without the compiled core.
     """
 
     def __init__(self, forwarding: Forwarding, clock: Any, timeout: float, reads: Any = None) -> None:
@@ -48,15 +48,15 @@ class Bundles:
             self.post = Post(self, forwarding, timeout, reads)
 
     def send(self, bundle: Any) -> None:
-        """Send a bundle, or else its commands one by one."""
+        """Send a bundle. If that fails, forward its commands through the general path."""
         forwarding, count, size = self._forwarding, bundle.count, bundle.size
         bundle.deadline = self._clock.seconds() + self._timeout
         link = forwarding.way_to(bundle.node)
         if link is not None and not forwarding.is_full(count, size):
             self._remember(bundle.node, link.line)
-            is_kept = bundle.writes and forwarding.keeps(bundle.session, count, size)
+            retain = bundle.writes and forwarding.keeps(bundle.session, count, size)
             try:
-                (link.kept if is_kept else link).ask(
+                (link.kept if retain else link).ask(
                     Command(bundle.resp, 0, bundle.store, bundle.commands), bundle, timeout=self._timeout
                 )
             except (MessageTooLargeError, BusyError, LinkLostError):
@@ -66,38 +66,38 @@ class Bundles:
                 forwarding.sent += count
                 return
         for forwarded_batch in bundle.untaken():
-            forwarding.send(bundle.node, forwarded_batch.session, _pieces(forwarded_batch, bundle.deadline))
+            forwarding.send(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline))
 
     def _remember(self, node: int, line: Any) -> None:
-        """Have the next bundles for a node go over a line; those of links that have ended are let go."""
+        """Cache the compiled connection for a node's next bundles, and drop those of closed links."""
         if self.post.lines.get(node) is not line:
             self.post.lines = {each: known for each, known in self.post.lines.items() if known and known.is_usable} | {node: line}
 
-    def take_failure(self, bundle: Any, answer: Message | RequestError) -> None:
-        """Take what came in the place of a bundle's replies."""
+    def take_failure(self, bundle: Any, response: Message | RequestError) -> None:
+        """Handle an error received instead of a bundle's replies."""
         for forwarded_batch in bundle.untaken():
-            self._forwarding.take(bundle.node, forwarded_batch.session, _pieces(forwarded_batch, bundle.deadline), answer)
+            self._forwarding.take(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response)
 
-    def take_left(self, bundle: Any, left: list[tuple[Any, bytes | None]], *, sound: bool) -> None:
-        """Look at the forwarded batches whose replies are not plain. ``sound`` says whether the answer had replies, and no more."""
+    def take_left(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, sound: bool) -> None:
+        """Handle the batches whose replies need inspection. ``sound`` is whether the response was well-formed."""
         forwarding, node = self._forwarding, bundle.node
         if not sound:
             _log.error("node {node} answered commands with what are no replies, or too many", node=node)
-        for forwarded_batch, replies in left:
+        for forwarded_batch, replies in remaining:
             if not forwarded_batch.joins:
                 forwarding.answered -= forwarded_batch.count
-            pieces = _pieces(forwarded_batch, bundle.deadline)
+            tasks = _tasks(forwarded_batch, bundle.deadline)
             if replies is None:
-                refuse(pieces, "ERR internal error, see the node's log")
+                refuse(tasks, "ERR internal error, see the node's log")
             elif replies:
-                forwarding.take(node, forwarded_batch.session, pieces, CommandReply(replies))
+                forwarding.take(node, forwarded_batch.session, tasks, CommandReply(replies))
             else:
-                # The replies before were so long that the node ran none of these.
-                forwarding.send(node, forwarded_batch.session, pieces)
+                # The node did not run these, because the earlier replies filled its response.
+                forwarding.send(node, forwarded_batch.session, tasks)
 
 
 class _Replies:
-    """The replies to one connection's commands, looked at one by one (`hypercache.routing.forwarding.ReplySink`)."""
+    """Collects one connection's replies individually (`hypercache.routing.forwarding.ReplySink`)."""
 
     def __init__(self, forwarded_batch: Any, deadline: float) -> None:
         self.call = forwarded_batch.call
@@ -108,7 +108,7 @@ class _Replies:
         self._missing = forwarded_batch.count
 
     def put(self, place: int, reply: Any) -> None:
-        """Take one."""
+        """Store one reply, and deliver them all when the last one arrives."""
         joined = reply if isinstance(reply, bytes) else b"".join(reply)
         if joined.startswith(b"-"):
             self._forwarded_batch.session.server.count_error(self.entries[place], joined)
@@ -118,10 +118,10 @@ class _Replies:
             self._forwarded_batch.answer(b"".join(self._replies))
 
 
-def _pieces(forwarded_batch: Any, deadline: float) -> list[Piece]:
-    """Return the commands of a forwarded batch one by one."""
+def _tasks(forwarded_batch: Any, deadline: float) -> list[Piece]:
+    """Split a forwarded batch into single commands."""
     sink = _Replies(forwarded_batch, deadline)
     requests = RequestParser().take(forwarded_batch.commands)
     table = forwarded_batch.session.server.table
     sink.entries = [table.resolve(request) for request in requests]
-    return [Piece(entry, request, sink, place) for place, (entry, request) in enumerate(zip(sink.entries, requests, strict=True))]
+    return [Piece(entry, request, sink, index) for index, (entry, request) in enumerate(zip(sink.entries, requests, strict=True))]

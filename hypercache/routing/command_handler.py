@@ -1,4 +1,4 @@
-"""Command: clients' commands that another node sends here, since it takes this one for the primary of their keys."""
+"""Handler for Command messages: client commands that another node forwards to the primary of their keys."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 _IDLE_MAX_COUNT: Final = 64
 _POLL_SECONDS: Final = 0.02
 _CLIENT_ID: Final = 0
-_FULL_SHARE: Final = 4
-"""A part of a frame: so much is kept free for the errors in the place of what does not fit; with so much nothing more is run."""
+_RESERVE_DIVISOR: Final = 4
+"""1/4 of a frame is reserved for errors that replace oversized replies. Execution also stops once replies fill 1/4."""
 
-# A plain int: it is looked at for each message.
+# Plain ints, because they are tested for each message.
 _READ_REPLICA: Final = int(CommandFlag.READ_REPLICA)
 _TRACKED: Final = int(CommandFlag.TRACKED)
 _TELLS_OWN: Final = int(CommandFlag.TELLS_OWN)
@@ -44,7 +44,7 @@ _KEPT: Final = int(CommandFlag.KEPT)
 
 @implementer(IMessageHandler)
 class CommandHandler(CommandFastPath):
-    """Runs commands on data for other nodes."""
+    """Runs data commands on behalf of other nodes."""
 
     message_type = Command.TYPE
     requires_auth = True
@@ -53,21 +53,23 @@ class CommandHandler(CommandFastPath):
         self, server: ServerContext, table: CommandTable, *, clock: Any, wall: Callable[[], float], after: Callable[[], None]
     ) -> None:
         self._server = server
-        # What a connection remembers is its own node's business.
-        self._table = CommandTable([*(entry for entry in table.commands.values() if _is_meant(entry)), shares.share, nearness.near])
+        # Commands that use connection state stay on the client's own node.
+        self._table = CommandTable(
+            [*(entry for entry in table.commands.values() if _is_forwardable(entry)), shares.share, nearness.near]
+        )
         self._clock = clock
         self._wall = wall
-        self.changed = after  # called when commands were run
-        self._idle: list[_Desk] = []
+        self.changed = after  # called after commands have run
+        self._idle: list[_CommandRunner] = []
         self.room = ReplyRoom(clock)
 
     def handle(self, context: PeerContext, message: Command) -> CommandReply | GenericError | Deferred[Any]:
-        """Run the commands and answer with their replies."""
+        """Run the commands and respond with their replies."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only a member's clients are served here")
         store = self._store_named(message.store)
         if store is None:
-            # Of a store that was made just now this node may not have heard.
+            # This node may not know yet about a newly created store.
             return GenericError(ErrorCode.STALE_RING, 0, f"no such store: {message.store}")
         if message.flags & _KEPT and context.extension is not None and context.extension.exchange is not None:
             context.link.kept.received(context.extension.exchange, message.commands)
@@ -75,48 +77,48 @@ class CommandHandler(CommandFastPath):
             return self._serve(context, message, store)
         answer: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()
 
-        def go_on() -> None:
+        def resume() -> None:
             maybeDeferred(self._serve, context, message, store).chainDeferred(answer)
 
-        self.room.hold(context.link, go_on)
+        self.room.hold(context.link, resume)
         return answer
 
     def _serve(self, context: PeerContext, message: Command, store: StoreLike) -> CommandReply | Deferred[CommandReply]:
-        desk = self._desk_for(context.link, store, message.resp)
-        session = desk.session
+        runner = self._acquire_runner(context.link, store, message.resp)
+        session = runner.session
         session.trace = context.trace
         session.readonly = bool(message.flags & _READ_REPLICA)
         near = self._server.near
         if near is not None and message.flags & (_TRACKED | _TELLS_OWN):
             session.tracking = near.reader(context.link, tells_own=bool(message.flags & _TELLS_OWN))
-        reply = desk.serve(message.commands)
+        reply = runner.serve(message.commands)
         self.changed()
         return reply
 
-    def desk_for(self, link: PeerLink, name: bytes, resp: int) -> _Desk | None:
-        """Return what runs the commands of a message without flags, for compiled code that has read it.
+    def desk_for(self, link: PeerLink, name: bytes, resp: int) -> _CommandRunner | None:
+        """Return the runner for a message without flags that the compiled core has decoded.
 
         Returns:
-            None where the message is for `handle`.
+            None if the message must go through `handle`.
         """
         try:
             store = self._store_named(str(name, "utf-8"))
         except UnicodeDecodeError:
             return None
-        return self._desk_for(link, store, resp) if store is not None and self.room.has(link) else None
+        return self._acquire_runner(link, store, resp) if store is not None and self.room.has(link) else None
 
-    def _desk_for(self, link: PeerLink, store: StoreLike, resp: int) -> _Desk:
-        desk = self._idle.pop() if self._idle else _Desk(self)
-        session = desk.session
+    def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
+        runner = self._idle.pop() if self._idle else _CommandRunner(self)
+        session = runner.session
         session.store = store
         session.resp = 3 if resp == 3 else 2
         session.trace = session.tracking = None
         session.readonly = False
         session.asker = link
-        return desk
+        return runner
 
     def _store_named(self, name: str) -> StoreLike | None:
-        """Return a store; one that SELECT makes when it is first used may not be there yet."""
+        """Return a store by name. A numbered database is created on first use, as SELECT does."""
         keyspace = self._server.keyspace
         store = keyspace.named(name)
         if store is None:
@@ -126,7 +128,7 @@ class CommandHandler(CommandFastPath):
         return store
 
     def open_desk(self, on_ready: Callable[[], None]) -> tuple[Session, RequestParser, Any]:
-        """Return what runs the commands of one message at a time."""
+        """Create the session, parser and engine of a runner."""
         server = self._server
         session = Session(_CLIENT_ID, server.keyspace, server, self.now_ms())
         session.trust()
@@ -135,68 +137,68 @@ class CommandHandler(CommandFastPath):
         return session, parser, engine_for(session, self._table, parser, on_ready)
 
     def now_ms(self) -> int:
-        """Return the time, Unix milliseconds."""
+        """Return the time in Unix milliseconds."""
         return int(self._wall() * 1000)
 
-    def poll(self, go_on: Callable[[], None]) -> None:
-        """Call back a little later: a pause holds commands up."""
-        self._clock.callLater(_POLL_SECONDS, go_on)
+    def poll(self, resume: Callable[[], None]) -> None:
+        """Call back after a short delay, while a pause holds commands back."""
+        self._clock.callLater(_POLL_SECONDS, resume)
 
-    def done_with(self, desk: _Desk) -> None:
-        """Take a desk back where the next message can have it."""
-        if desk.clean and len(self._idle) < _IDLE_MAX_COUNT:
-            self._idle.append(desk)
+    def done_with(self, runner: _CommandRunner) -> None:
+        """Return a runner to the pool, if it is reusable."""
+        if runner.clean and len(self._idle) < _IDLE_MAX_COUNT:
+            self._idle.append(runner)
 
 
-class _Desk:
+class _CommandRunner:
     """Runs the commands of one message at a time."""
 
-    __slots__ = ("_longest", "_parser", "_replies", "_serving", "_size", "_waiting", "engine", "handler", "session")
+    __slots__ = ("_max_response", "_parser", "_replies", "_serving", "_size", "_waiting", "engine", "handler", "session")
 
     def __init__(self, handler: CommandHandler) -> None:
         self.handler = handler
-        self.session, self._parser, self.engine = handler.open_desk(self._go_on)
+        self.session, self._parser, self.engine = handler.open_desk(self._resume)
         self._replies: list[bytes] = []
         self._size = 0
-        self._longest = 0
+        self._max_response = 0
         self._waiting: Deferred[CommandReply] | None = None
         self._serving = False
 
     @property
     def clean(self) -> bool:
-        """Whether nothing is left of the last message."""
+        """Whether no state is left from the last message."""
         return not (self.session.closing or self.engine.stalled or self.engine.buffered_bytes)
 
     def serve(self, commands: bytes) -> CommandReply | Deferred[CommandReply]:
-        """Run commands; return their replies, or when they will be there."""
+        """Run commands, and return their replies or a Deferred for them."""
         self._serving = True
         return self.answer(self.engine.feed(commands, self.handler.now_ms()))
 
     def served(self, size: int) -> None:
-        """Hear that compiled code has run all commands, and answered with so many bytes."""
+        """Release the runner after the compiled core has run all commands and sent ``size`` bytes of replies."""
         if size > LARGE_REPLY_BYTES:
             self.handler.room.spent(size)
         self.handler.done_with(self)
 
     def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
-        """Return the answer to commands of which these are the first replies, or when it will be there."""
+        """Given the first replies, run the remaining commands. Return the response or a Deferred for it."""
         link: Any = self.session.asker
-        self._longest = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
-        if len(replies) <= min(self._longest, LARGE_REPLY_BYTES) and not self.engine.stalled:
-            # The bulk of all.
+        self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
+        if len(replies) <= min(self._max_response, LARGE_REPLY_BYTES) and not self.engine.stalled:
+            # The common case.
             self._serving = False
             self.handler.done_with(self)
             return CommandReply(replies)
         self._replies = []
         self._size = 0
         self._run(replies)
-        if self._is_over:
+        if self._is_done:
             return self._finish()
         self._waiting = Deferred()
         return self._waiting
 
     def _run(self, replies: bytes) -> None:
-        """Keep the first replies; run until all is done, or something has to be waited for."""
+        """Collect the first replies, then run until all commands are done or one has to wait."""
         engine = self.engine
         self._serving = True
         self._keep(replies)
@@ -204,31 +206,31 @@ class _Desk:
             replies = engine.feed(b"", self.handler.now_ms())
             self._keep(replies)
         self._serving = False
-        if engine.stalled and not engine.waiting and not self._is_over:
-            self.handler.poll(self._go_on)
+        if engine.stalled and not engine.waiting and not self._is_done:
+            self.handler.poll(self._resume)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if self._serving or self._waiting is None:
             return
         self._serving = True
         self._run(self.engine.feed(b"", self.handler.now_ms()))
-        if self._is_over:
+        if self._is_done:
             waiting, self._waiting = self._waiting, None
             waiting.callback(self._finish())
 
     @property
-    def _is_over(self) -> bool:
-        """Whether all was run, or as much as one frame takes the replies of: of the rest the asker asks again."""
+    def _is_done(self) -> bool:
+        """Whether all commands have run or the response is full. The sender then resends the rest."""
         return not self.engine.stalled or (self._is_full and not self.engine.waiting)
 
     @property
     def _is_full(self) -> bool:
-        return self._size >= FORWARD_REPLIES_BYTES or (0 < self._longest <= self._size * _FULL_SHARE)
+        return self._size >= FORWARD_REPLIES_BYTES or (0 < self._max_response <= self._size * _RESERVE_DIVISOR)
 
     def _keep(self, replies: bytes) -> None:
-        room = self._longest - self._longest // _FULL_SHARE - self._size
-        if self._longest and len(replies) > room:
-            replies = fitting(replies, room, self._longest, first=not self._size)
+        free_bytes = self._max_response - self._max_response // _RESERVE_DIVISOR - self._size
+        if self._max_response and len(replies) > free_bytes:
+            replies = fitting(replies, free_bytes, self._max_response, first=not self._size)
         self._size += len(replies)
         self._replies.append(replies)
 
@@ -241,8 +243,8 @@ class _Desk:
         return reply
 
 
-def _is_meant(entry: Any) -> bool:
-    """Whether a command, or one of its subcommands, is for other nodes' clients too: it is on data, or about the cluster."""
+def _is_forwardable(entry: Any) -> bool:
+    """Return whether a command or one of its subcommands may be forwarded: it acts on data or on the cluster."""
     if entry.cluster_wide or not entry.touches_session:
         return True
     return any(not sub.touches_session for sub in entry.subcommands.values())

@@ -1,6 +1,7 @@
-"""FLUSHDB and FLUSHALL of a client of Redis Cluster, which tells every node: each empties the slots that it is the primary of.
+"""FLUSHDB and FLUSHALL for Redis Cluster clients, which send them to every node. Each node empties only its own slots.
 
-A flush sets one stamp at or under which nothing of a store exists. That is for all of its slots, so here it is one deletion a key.
+A normal flush sets one stamp at or below which no key of the store exists. That would affect all slots, so this module deletes keys
+individually.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ if TYPE_CHECKING:
 
 
 class Emptying:
-    """Empties this node's own slots, some keys at a time, so that clients are served in between.
+    """Deletes the keys in this node's own slots, in small batches so that clients are served in between.
 
     Args:
-        is_crowded: says whether those who are to hear of the deletions are behind: then they are made more slowly.
-        delete: the command DEL, as which the deletions wait for what they promise.
+        is_crowded: returns whether replicas are lagging, which slows the deletions down.
+        delete: the DEL command. The deletions wait for the same guarantees as a client's DEL.
     """
 
     def __init__(
@@ -42,14 +43,14 @@ class Emptying:
         self._is_crowded = is_crowded
         self._delete = delete
         self._done = done
-        self._slices = self._sliced(stores)
-        self._go_on()
+        self._batches = self._key_batches(stores)
+        self._delete_next_batch()
 
-    def _sliced(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
+    def _key_batches(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
         for store in stores:
             keys: list[bytes] = []
             for slot in range(SLOTS):
-                # Asked anew: the ring may have changed.
+                # Checked for each slot, because the ring may have changed.
                 owned = self._router.owned(store)
                 if owned is None or owned[slot]:
                     keys += store.keys_in_slot(slot, store.count_in_slot(slot))
@@ -59,8 +60,8 @@ class Emptying:
             if keys:
                 yield store, keys
 
-    def _go_on(self) -> None:
-        store, keys = next(self._slices, (None, []))
+    def _delete_next_batch(self) -> None:
+        store, keys = next(self._batches, (None, []))
         if store is None:
             self._done(OK)
             return
@@ -76,4 +77,4 @@ class Emptying:
         if replies[0].startswith(b"-"):
             self._done(replies[0])
         else:
-            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_crowded() else 0, self._go_on)
+            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_crowded() else 0, self._delete_next_batch)

@@ -1,7 +1,7 @@
-"""Runs of commands on one key each, where nothing is asked of a node but to pass them on or to run them: the bulk of all traffic.
+"""Batched forwarding of single-key commands that need no special handling. Most traffic is of this kind.
 
-What `hypercache.routing.forwarding` does with each command by itself is done here with all that go to one node: their replies are
-not looked at, unless an error is among them. Then, and where they cannot be sent, they are seen to one by one.
+`hypercache.routing.forwarding` tracks each command individually. Here all commands for one node are handled as a unit, and their
+replies are not inspected. If a reply is an error or the batch cannot be sent, the commands take the individual path.
 """
 
 from __future__ import annotations
@@ -28,37 +28,37 @@ if TYPE_CHECKING:
 
 
 def spread(entries: Iterable[Command], requests: Iterable[list[bytes]], primaries: Sequence[int]) -> dict[int, list[int]] | None:
-    """Divide the commands of a run among the nodes that have their keys.
+    """Group a batch of commands by the primary of their keys.
 
     Args:
-        entries: the commands.
-        requests: each with its arguments.
+        entries: the command table entries.
+        requests: the commands with their arguments.
         primaries: the primary of each slot.
 
     Returns:
-        By node, the places of its commands in the run; None where one of them has not one key, or a key has no node.
+        The indexes of each node's commands; None if a command does not have exactly one key, or a slot has no primary.
     """
-    found: dict[int, list[int]] = {}
-    for place, (entry, request) in enumerate(zip(entries, requests, strict=True)):
+    by_node: dict[int, list[int]] = {}
+    for index, (entry, request) in enumerate(zip(entries, requests, strict=True)):
         if not entry.only_key:
             return None
         key = request[entry.only_key]
         node = primaries[crc_hqx(key, 0) & SLOT_MASK if BRACE not in key else slot_of(key)]
-        if node in found:
-            found[node].append(place)
+        if node in by_node:
+            by_node[node].append(index)
         else:
-            found[node] = [place]
-    return None if NOBODY in found else found
+            by_node[node] = [index]
+    return None if NOBODY in by_node else by_node
 
 
 class ForwardedBatch:
-    """Commands of one run that one node is sent in one frame.
+    """The commands of one batch that are sent to one node in one frame.
 
     Args:
-        places: where in the run the commands stand that the node is sent.
+        places: the indexes of those commands in the batch.
 
     Attributes:
-        session, places: as given.
+        session, places: see the arguments.
     """
 
     __slots__ = ("_entries", "_pending", "_requests", "places", "session")
@@ -78,19 +78,19 @@ class ForwardedBatch:
         self._pending = pending
 
     def commands(self) -> bytes:
-        """Return the commands, encoded."""
+        """Return the commands encoded as RESP."""
         requests = self._requests
         parts: list[bytes] = []
-        for place in self.places:
-            parts += request_parts(requests[place])
+        for index in self.places:
+            parts += request_parts(requests[index])
         return b"".join(parts)
 
     def pieces(self) -> list[Piece]:
-        """Return the commands one by one."""
-        return [Piece(self._entries[place], self._requests[place], self._pending, place) for place in self.places]
+        """Return the commands as individual tasks."""
+        return [Piece(self._entries[index], self._requests[index], self._pending, index) for index in self.places]
 
     def answered(self, answer: Message | RequestError) -> bool:
-        """Take the answer, where it is nothing but good news; otherwise say False, and leave them to be seen to one by one."""
+        """Deliver the replies if none is an error. Otherwise return False, and the caller must handle them individually."""
         if answer.__class__ is not CommandReply:
             return False
         data: bytes = answer.replies

@@ -1,4 +1,4 @@
-"""Commands for other nodes: one frame for all of a read that go to the same one, and what becomes of each."""
+"""Command forwarding: sends one read's commands for a node in one frame, and handles their replies and retries."""
 
 from __future__ import annotations
 
@@ -56,37 +56,37 @@ MOVED: Final = b"-MOVED "
 _NOT_YET: Final = error(NOT_YET)
 _BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS)
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
-"""Errors in whose place no command was run; not authorized is who is no member yet, or no more."""
+"""Errors that guarantee that no command ran. NOT_AUTHORIZED means that this node is not, or no longer, a member."""
 
 BUSY: Final = "BUSY too much waits for other nodes already; try again later"
 
 
 class ReplySink(Protocol):
-    """Whoever waits for replies, each in its place.
+    """Collects replies by index.
 
     Attributes:
-        call: runs a command here, for the client whose it is.
-        deadline: when nothing is tried again any more, by the reactor's clock.
+        call: runs a command locally on behalf of its client.
+        deadline: the reactor time after which commands are not retried.
     """
 
     call: Callable[[Command, list[bytes]], bytes]
     deadline: float
 
     def put(self, place: int, reply: Any) -> None:
-        """Take one; a long one that was made here may come in pieces (`hypercache.resp.replies.Pieces`)."""
+        """Store one reply. A large local reply may be a list of chunks (`hypercache.resp.replies.Pieces`)."""
         ...
 
 
 class Piece(msgspec.Struct, eq=False):
-    """What one node is to do: a command, or its part of one that is split.
+    """The work for one node: a command, or that node's part of a split command.
 
     Attributes:
-        entry: the command.
-        request: it, with the arguments that this node needs.
-        sink: who takes the reply.
-        place: where it belongs there.
-        attempts: how often it was put off.
-        waits: how often it came back from a node where it was the first to wait for room.
+        entry: the command table entry.
+        request: the command with the arguments that this node needs.
+        sink: receives the reply.
+        place: the reply's index in the sink.
+        attempts: the number of delayed retries.
+        waits: how often a node returned it as the first command that was waiting for memory.
     """
 
     entry: Command
@@ -97,11 +97,11 @@ class Piece(msgspec.Struct, eq=False):
     waits: int = 0
 
     def answer(self, reply: bytes | Pieces) -> None:
-        """Give its reply to whoever waits for it."""
+        """Deliver the reply to the sink."""
         self.sink.put(self.place, reply)
 
     def answer_by(self, server: ServerContext, join: Callable[..., bytes], *replies: Any) -> None:
-        """Answer with what a function of the command's makes of others' replies."""
+        """Reply with the result of ``join``, the command's function that merges other replies."""
         try:
             reply = join(*replies)
         except Exception as failure:  # noqa: BLE001 - one command's bug must not leave its client without a reply
@@ -110,27 +110,27 @@ class Piece(msgspec.Struct, eq=False):
         self.answer(reply)
 
     def refuse(self, line: str) -> None:
-        """Answer with an error line."""
+        """Reply with an error."""
         self.sink.put(self.place, error(line))
 
 
 class Forwarding:
-    """Sends commands to the nodes that run them.
+    """Sends commands to the nodes that serve their keys.
 
-    A command that was refused, or never sent, is tried elsewhere; so is a read of which nobody knows what became. A write of which
-    nobody knows is never sent again (consistency.md, rule 15). What waits for other nodes is bounded.
+    A command that was rejected or never sent is retried, and so is a read whose outcome is unknown. A write whose outcome is
+    unknown is never resent (consistency.md, rule 15). The number and size of in-flight commands are limited.
 
     Args:
-        link_to: returns the link to a member; None where it cannot be reached.
-        retry: takes the pieces that may be tried again.
-        timeout: how long one attempt may take, in seconds.
-        tracer: makes the traces of what is sent on; None where nothing is traced.
-        has_copies: whether this node may be a replica of what it forwards.
+        link_to: returns the link to a member; None if it is unreachable.
+        retry: called with the tasks that may be retried.
+        timeout: the timeout of one attempt, in seconds.
+        tracer: creates child traces for forwarded commands; None disables tracing.
+        has_copies: whether this node may be a replica of the keys that it forwards.
 
     Attributes:
-        sent, answered, retried, unknown: counters, of commands.
-        waiting, waiting_bytes: how many commands are under way, and how long they are.
-        troubles: the nodes of which `way_to` and `delivered` must hear each time.
+        sent, answered, retried, unknown: counters of commands.
+        waiting, waiting_bytes: the number and size of in-flight commands.
+        troubles: the nodes for which `way_to` and `delivered` must be called every time.
     """
 
     def __init__(
@@ -150,67 +150,67 @@ class Forwarding:
         self.troubles: Mapping[int, object] = {}
         self.waiting = 0
         self.waiting_bytes = 0
-        # Of that, what messages have that are longer than several commands together may be.
-        self._long_bytes = 0
+        # The part of `waiting_bytes` in messages larger than `FORWARD_BATCH_BYTES`.
+        self._large_bytes = 0
         self.sent = self.answered = self.retried = self.unknown = 0
 
-    def send(self, node: int, session: Session, pieces: Sequence[Piece], flags: int = 0) -> None:
-        """Have a node run pieces in their order; each is answered, now or later.
+    def send(self, node: int, session: Session, tasks: Sequence[Piece], flags: int = 0) -> None:
+        """Have a node run tasks in order. Each task gets a reply, now or later.
 
-        They leave in one message: of several a later one might overtake one that travels in parts, or is put off.
+        They are sent in one message. With several, a later one could overtake one that is fragmented or retried.
 
         Args:
-            node: its id.
-            session: the client's: its store and protocol version.
-            pieces: what is to be run.
-            flags: of `hypercache.wire.codes.CommandFlag`.
+            node: the node's id.
+            session: the client's session, for its store and protocol version.
+            tasks: the tasks to run.
+            flags: `hypercache.wire.codes.CommandFlag` bits.
         """
-        pieces = list(pieces)
-        commands = b"".join([part for piece in pieces for part in request_parts(as_user(session, piece.entry, piece.request))])
-        count, size = len(pieces), len(commands)
+        tasks = list(tasks)
+        commands = b"".join([part for task in tasks for part in request_parts(as_user(session, task.entry, task.request))])
+        count, size = len(tasks), len(commands)
         if self.is_full(count, size):
-            refuse(pieces, BUSY)
+            refuse(tasks, BUSY)
             return
         link = self._link_to(node)
         if link is None:
-            self._again(session, pieces)
+            self._schedule_retry(session, tasks)
             return
         try:
             extension = self._extension(session)
         except TraceLoopError as loop:
-            refuse(pieces, f"ERR {loop}")
+            refuse(tasks, f"ERR {loop}")
             return
 
         def answered(number: int, answer: Message | RequestError) -> None:
             self.count(-count, -size)
-            self.take(node, session, pieces, answer)
+            self.take(node, session, tasks, answer)
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(answer, wire.CommandReply))
 
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
         if tracking is not None:
-            sent = [(each.entry, each.request) for each in pieces]
+            sent = [(each.entry, each.request) for each in tasks]
             if tracking.sends(session.store, sent):
                 flags |= CommandFlag.TRACKED
             own = tracking.own(sent)
             if own:
-                # A proxy's near cache forgets by itself what is written through it.
+                # A proxy's near cache invalidates the keys written through that proxy itself.
                 flags |= CommandFlag.TELLS_OWN
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
-            is_kept = self.keeps(session, count, size) and any("write" in each.entry.flags for each in pieces)
-            (link.kept if is_kept else link).ask(message, answered, timeout=self._timeout, extension=extension)
-        except MessageTooLargeError as fault:
-            refuse(pieces, f"ERR another node holds that key, and does not take so long a command: {fault}")
+            retain = self.keeps(session, count, size) and any("write" in each.entry.flags for each in tasks)
+            (link.kept if retain else link).ask(message, answered, timeout=self._timeout, extension=extension)
+        except MessageTooLargeError as exc:
+            refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
-            self._again(session, pieces)
+            self._schedule_retry(session, tasks)
         else:
             self.count(count, size)
             self.sent += count
 
     def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
-        """Have a node run commands of one run that is not traced; each is answered, now or later."""
+        """Have a node run a batch of untraced commands. Each gets a reply, now or later."""
         session, count = forwarded_batch.session, len(forwarded_batch.places)
         commands = forwarded_batch.commands()
         size = len(commands)
@@ -219,12 +219,12 @@ class Forwarding:
             self.send(node, session, forwarded_batch.pieces())
             return
 
-        def answered(number: int, answer: Message | RequestError) -> None:
+        def answered(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
-            if forwarded_batch.answered(answer):
+            if forwarded_batch.answered(response):
                 self.answered += count
             else:
-                self.take(node, session, forwarded_batch.pieces(), answer)
+                self.take(node, session, forwarded_batch.pieces(), response)
 
         try:
             link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
@@ -235,30 +235,30 @@ class Forwarding:
             self.sent += count
 
     def keeps(self, session: Session, count: int, size: int) -> bool:
-        """Say whether writes are so long that their values are not to come back (`hypercache.net.peers.value_references`)."""
+        """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""
         return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
 
     def way_to(self, node: int) -> PeerLink | None:
-        """Return the link to a member that commands may be sent to; None where there is none."""
+        """Return the link for sending commands to a member, or None."""
         return self._link_to(node)
 
     def delivered(self, node: int, session: Session, written: Collection[bytes]) -> None:
-        """Take note that a node has answered commands, among them writes of some keys, before anybody has the replies."""
+        """Hook called when a node has responded, before the replies are delivered. ``written`` are the keys written."""
 
     def is_full(self, count: int, size: int) -> bool:
-        """Say whether so many commands more, of so many bytes, are too much; long ones and others do not take each other's room."""
+        """Return whether ``count`` more commands of ``size`` bytes exceed the limits. Large messages have a separate budget."""
         if size > FORWARD_BATCH_BYTES:
-            held, most = self._long_bytes, FORWARD_LONG_MAX_BYTES
+            used, limit = self._large_bytes, FORWARD_LONG_MAX_BYTES
         else:
-            held, most = self.waiting_bytes - self._long_bytes, FORWARD_MAX_BYTES
-        return self.waiting + count > FORWARDS_MAX_COUNT or bool(held and held + size > most)
+            used, limit = self.waiting_bytes - self._large_bytes, FORWARD_MAX_BYTES
+        return self.waiting + count > FORWARDS_MAX_COUNT or bool(used and used + size > limit)
 
     def count(self, count: int, size: int) -> None:
-        """Take note of commands that leave, or, with numbers below 0, that are over."""
+        """Add commands to the in-flight totals, or remove them with negative numbers."""
         self.waiting += count
         self.waiting_bytes += size
         if abs(size) > FORWARD_BATCH_BYTES:
-            self._long_bytes += size
+            self._large_bytes += size
 
     def _extension(self, session: Session) -> Extension | None:
         if session.trace is None or self._tracer is None:
@@ -266,72 +266,72 @@ class Forwarding:
         trace: Any = session.trace
         return Extension(trace=self._tracer.child(trace))
 
-    def take(self, node: int, session: Session, pieces: list[Piece], answer: Message | RequestError) -> None:
-        """Take what a node made of pieces, and try again what may be."""
-        if isinstance(answer, wire.GenericError):
-            answer = RefusedError(answer.error_code, answer.message)
-        if isinstance(answer, wire.CommandReply):
-            self._take_replies(node, session, pieces, answer.replies)
-        elif isinstance(answer, BusyError) or (isinstance(answer, RefusedError) and answer.code in _NOT_RUN):
-            self._again(session, pieces)
+    def take(self, node: int, session: Session, tasks: list[Piece], response: Message | RequestError) -> None:
+        """Handle a node's response to tasks, and retry those that may be retried."""
+        if isinstance(response, wire.GenericError):
+            response = RefusedError(response.error_code, response.message)
+        if isinstance(response, wire.CommandReply):
+            self._handle_replies(node, session, tasks, response.replies)
+        elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
+            self._schedule_retry(session, tasks)
         else:
-            self._lost(node, session, pieces, answer)
+            self._handle_unknown_outcome(node, session, tasks, response)
 
-    def _take_replies(self, node: int, session: Session, pieces: list[Piece], data: bytes) -> None:
-        """Take replies; what has none is sent again, all of it in its order."""
+    def _handle_replies(self, node: int, session: Session, tasks: list[Piece], data: bytes) -> None:
+        """Deliver the replies, and resend in order the tasks that got none."""
         try:
-            replies = _begun_replies(data, len(pieces))
-        except MalformedMessageError as fault:
-            _log.error("node {node} answered commands with what are no replies: {fault}", node=node, fault=fault)
-            refuse(pieces, "ERR internal error, see the node's log")
+            replies = _leading_replies(data, len(tasks))
+        except MalformedMessageError as exc:
+            _log.error("node {node} answered commands with what are no replies: {fault}", node=node, fault=exc)
+            refuse(tasks, "ERR internal error, see the node's log")
             return
         self.answered += len(replies)
         moved = waited = False
-        left: list[Piece] = []
-        for piece, reply in zip(pieces, replies, strict=False):
+        remaining: list[Piece] = []
+        for task, reply in zip(tasks, replies, strict=False):
             if reply.startswith(MOVED):
                 moved = True
-                left.append(piece)
+                remaining.append(task)
             elif reply == _NOT_YET:
                 if not waited:
                     waited = True
-                    piece.waits += 1
-                    if piece.waits > FORWARD_WAITS_MAX_COUNT:
-                        piece.refuse(f"OOM node {node} has had no room for the command for too long")
+                    task.waits += 1
+                    if task.waits > FORWARD_WAITS_MAX_COUNT:
+                        task.refuse(f"OOM node {node} has had no room for the command for too long")
                         continue
-                left.append(piece)
+                remaining.append(task)
             elif reply != NO_ROOM:
-                piece.answer(reply)
-            elif _may_repeat(piece):
-                left.append(piece)
+                task.answer(reply)
+            elif _may_repeat(task):
+                remaining.append(task)
             else:
-                piece.refuse(f"UNKNOWN node {node} ran the command, and its reply was too long beside others")
-        left += pieces[len(replies) :]
+                task.refuse(f"UNKNOWN node {node} ran the command, and its reply was too long beside others")
+        remaining += tasks[len(replies) :]
         if moved:
-            self._again(session, left)
-        elif left:
-            self.send(node, session, left)
+            self._schedule_retry(session, remaining)
+        elif remaining:
+            self.send(node, session, remaining)
 
-    def _lost(self, node: int, session: Session, pieces: list[Piece], answer: Message | RequestError) -> None:
-        """Nobody knows what became of these."""
-        reads = [piece for piece in pieces if _may_repeat(piece)]
-        for piece in pieces:
-            if not _may_repeat(piece):
+    def _handle_unknown_outcome(self, node: int, session: Session, tasks: list[Piece], response: Message | RequestError) -> None:
+        """Handle tasks whose outcome is unknown: retry reads and idempotent commands, and fail the rest."""
+        reads = [task for task in tasks if _may_repeat(task)]
+        for task in tasks:
+            if not _may_repeat(task):
                 self.unknown += 1
-                piece.refuse(f"UNKNOWN node {node} gave no answer ({answer}); the write may or may not have happened")
+                task.refuse(f"UNKNOWN node {node} gave no answer ({response}); the write may or may not have happened")
         if reads:
-            self._again(session, reads)
+            self._schedule_retry(session, reads)
 
-    def _again(self, session: Session, pieces: list[Piece]) -> None:
-        self.retried += len(pieces)
-        self._retry(session, pieces)
+    def _schedule_retry(self, session: Session, tasks: list[Piece]) -> None:
+        self.retried += len(tasks)
+        self._retry(session, tasks)
 
 
-def _begun_replies(data: bytes, count: int) -> list[bytes]:
-    """Return the replies to the first of ``count`` commands, one at least: where these are long, the node has run no others.
+def _leading_replies(data: bytes, count: int) -> list[bytes]:
+    """Split the replies to the first of ``count`` commands. There is at least one; a node stops early if they are large.
 
     Raises:
-        MalformedMessageError: they are no replies, or too many.
+        MalformedMessageError: the replies are invalid or too many.
     """
     try:
         return split_replies(data, count)
@@ -342,20 +342,20 @@ def _begun_replies(data: bytes, count: int) -> list[bytes]:
         return replies
 
 
-def _may_repeat(piece: Piece) -> bool:
-    return not piece.entry.flags.isdisjoint(("readonly", "idempotent"))
+def _may_repeat(task: Piece) -> bool:
+    return not task.entry.flags.isdisjoint(("readonly", "idempotent"))
 
 
-def next_attempt(pieces: list[Piece], now: float) -> float | None:
-    """Count another attempt for the pieces. Return the seconds to wait before it, or None if all their deadlines pass first."""
-    attempts = max(piece.attempts for piece in pieces)
-    for piece in pieces:
-        piece.attempts = attempts + 1
+def next_attempt(tasks: list[Piece], now: float) -> float | None:
+    """Count another attempt for the tasks. Return the seconds to wait before it, or None if all their deadlines pass first."""
+    attempts = max(task.attempts for task in tasks)
+    for task in tasks:
+        task.attempts = attempts + 1
     wait = _BACKOFF.delay(attempts)
-    return wait if now + wait <= max(piece.sink.deadline for piece in pieces) else None
+    return wait if now + wait <= max(task.sink.deadline for task in tasks) else None
 
 
-def refuse(pieces: Iterable[Piece], line: str) -> None:
-    """Answer all of these with an error line."""
-    for piece in pieces:
-        piece.refuse(line)
+def refuse(tasks: Iterable[Piece], line: str) -> None:
+    """Reply to all tasks with an error."""
+    for task in tasks:
+        task.refuse(line)

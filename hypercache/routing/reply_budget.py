@@ -1,7 +1,7 @@
-"""Whether a link has room for the replies to more commands: a peer that asks for much gets it as fast as it reads.
+"""Back pressure for forwarded commands: they run only as fast as the forwarding node reads their replies.
 
-Replies may be a thousand times as long as the commands. Were all run that were read, a few clients that read long values through
-another node could make a link carry more than it holds, and be cut.
+Replies can be 1,000 times larger than their commands. Without this, a few clients that read large values through another node could
+overflow the link's write queue, which aborts the link.
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ _POLL_SECONDS: Final = 0.005
 
 
 class ReplyRoom:
-    """Holds commands back while their link does not take the replies to those before."""
+    """Delays commands while their link is still sending the replies to earlier ones."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
-        # By link: what waits for room, in its order.
-        self._held: dict[PeerLink, deque[Callable[[], None]]] = {}
-        # What was replied in this turn of the reactor, which no link has taken yet.
-        self._turn_bytes = 0
-        self.is_in_use = False  # whether there is any of both, and so a next turn
+        # The delayed callbacks of each link, in order.
+        self._delayed: dict[PeerLink, deque[Callable[[], None]]] = {}
+        # Reply bytes produced in this reactor iteration that no link has written yet.
+        self._iteration_bytes = 0
+        self.is_in_use = False  # whether either is non-empty, so that a poll is scheduled
 
     def has(self, link: PeerLink | None) -> bool:
-        """Say whether commands that came over a link may run now."""
-        return link is None or (link not in self._held and self._takes(link))
+        """Return whether commands received on a link may run now."""
+        return link is None or (link not in self._delayed and self._takes(link))
 
-    def hold(self, link: PeerLink, go_on: Callable[[], None]) -> None:
-        """Call back once the link has room, and whoever came before has had it; never where it is lost before."""
-        self._held.setdefault(link, deque()).append(go_on)
+    def hold(self, link: PeerLink, resume: Callable[[], None]) -> None:
+        """Call back, in order, once the link has capacity. The callback is dropped if the link is lost first."""
+        self._delayed.setdefault(link, deque()).append(resume)
         self._poll(_POLL_SECONDS)
 
     def spent(self, size: int) -> None:
-        """Take note of replies that are about to be sent, in bytes."""
-        self._turn_bytes += size
+        """Account for ``size`` bytes of replies that are about to be sent."""
+        self._iteration_bytes += size
         self._poll(0)
 
     def _takes(self, link: PeerLink) -> bool:
-        return link.outgoing.writable and self._turn_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
+        return link.outgoing.writable and self._iteration_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
 
     def _poll(self, seconds: float) -> None:
         if not self.is_in_use:
@@ -53,13 +53,13 @@ class ReplyRoom:
             self._clock.callLater(seconds, self._turn)
 
     def _turn(self) -> None:
-        """A new turn: see who has room."""
+        """Reset the per-iteration count, and resume the commands of links that have capacity."""
         self.is_in_use = False
-        self._turn_bytes = 0
-        for link, held in list(self._held.items()):
-            while held and link.connected_now and self._takes(link):
-                held.popleft()()
-            if not held or not link.connected_now:
-                del self._held[link]
-        if self._held:
+        self._iteration_bytes = 0
+        for link, queue in list(self._delayed.items()):
+            while queue and link.connected_now and self._takes(link):
+                queue.popleft()()
+            if not queue or not link.connected_now:
+                del self._delayed[link]
+        if self._delayed:
             self._poll(_POLL_SECONDS)

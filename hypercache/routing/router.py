@@ -1,4 +1,4 @@
-"""Which node runs a command: this one, another one, or several whose replies are joined."""
+"""Command router: runs a command locally, forwards it, or splits it across nodes and merges the replies."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ if TYPE_CHECKING:
     Done = Callable[[list[bytes] | bytes], None]
 
     class Ring(Protocol):
-        """Who acts for each slot; `hypercache.replication.ring_view.RingView` knows."""
+        """Provides the slot assignment. Implemented by `hypercache.replication.ring_view.RingView`."""
 
         @property
         def view(self) -> View:
-            """The ring as of now."""
+            """The current ring."""
             ...
 
         @property
         def committed(self) -> View:
-            """The same without this node's own suspicions."""
+            """The current ring, ignoring the nodes that only this node suspects."""
             ...
 
 
@@ -61,27 +61,27 @@ _VERSION_BITS: Final = 31
 _NOWHERE: Final = (NOBODY,) * SLOTS
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: no replica of it is there"
 TOO_MANY_PENDING: Final = "TRYAGAIN too many changes wait for a majority of their replicas already"
-_UNREACHED: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
+_UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
 
 
 class Router:
-    """Has commands run where their keys are (docs/internals/routing.md).
+    """Routes commands to the nodes that serve their keys (docs/internals/routing.md).
 
     Args:
-        ring: who acts for each slot.
-        replicas: how many nodes hold a slot of a store that does not say so itself.
-        link_to: returns the link to a member; None where it cannot be reached.
-        redirect: whether all clients are told where to go instead of having their commands forwarded; those of Redis Cluster are.
-        client_address: returns the host and port at which clients reach a node; None where they are not known.
-        timeout: how long a command may take that another node runs, in seconds.
-        handover: knows which slots of this node have yet to come from who served them; None where none ever do.
-        quorum: this node's part in the stores of level quorum; None where there are none ever.
+        ring: provides the slot assignment.
+        replicas: the replica count for stores that do not set their own.
+        link_to: returns the link to a member; None if it is unreachable.
+        redirect: send MOVED to all clients instead of forwarding. Redis Cluster clients are always redirected.
+        client_address: returns a node's client host and port; None if unknown.
+        timeout: the timeout of a forwarded command, in seconds.
+        handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
+        quorum: this node's manager of quorum stores; None if there are never any.
 
     Attributes:
-        relays: whether no command on data ever runs here: this node has no keys.
-        forwarding: what is under way to other nodes.
-        post: where compiled code puts commands that are to leave with those of others; None where there is no such code.
-        halted: the error line to all commands on data, where this node serves nothing any more; else empty.
+        relays: this node holds no keys, so data commands never run locally.
+        forwarding: sends commands to other nodes and tracks them.
+        post: the compiled queue that bundles commands of many clients; None without the compiled core.
+        halted: the error for all data commands once this node has stopped serving; otherwise empty.
     """
 
     relays = False
@@ -108,7 +108,7 @@ class Router:
         self._replicas = replicas
         self._clock = clock
         self._redirect = redirect
-        # The ring by which clients are redirected, and from when on; until then their commands are forwarded.
+        # The ring used for redirects, and the time from which they are sent. Until then commands are forwarded.
         self._redirect_view = ring.view
         self._redirect_from = 0.0
         self._client_address = client_address
@@ -119,21 +119,21 @@ class Router:
         self.ask_others = self.everywhere.ask_others
         self._seen: View | None = None
         self._owned: dict[int, bytearray | None] = {}
-        # What is tried again once this node serves more slots, in its order.
+        # Retry timers, in order, to fire early when this node starts to serve more slots.
         self._held: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
 
     @property
     def view(self) -> View:
-        """The ring as of now."""
+        """The current ring."""
         return self._ring.view
 
     @property
     def version(self) -> int:
-        """The version of the ring that this node goes by."""
+        """The version of this node's current ring."""
         return self._ring.view.version
 
     def division(self, store: Store) -> int:
-        """Return a number that is the same where nodes divide a store's slots alike: by one ring, and without the same suspects."""
+        """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring and the same suspects."""
         view, count = self._ring.view, self.count_of(store)
         acting = view.acting(count)
         if self._quorum_of(store) is not None or acting == self._ring.committed.acting(count):
@@ -141,16 +141,16 @@ class Router:
         return view.version + (crc32(repr(acting).encode()) << _VERSION_BITS)
 
     def count_of(self, store: Store) -> int:
-        """Return how many nodes hold a slot of a store."""
+        """Return a store's replica count."""
         return store.replicas or self._replicas
 
     @property
     def waiting(self) -> bytearray | None:
-        """1 for each slot that is this node's by the ring, and is not served yet; None where there is none."""
+        """A slot map with 1 for slots that the ring assigns to this node but that await handover; None if there are none."""
         return self._handover.waiting if self._handover is not None else None
 
     def unserved(self, store: Store) -> bytearray | None:
-        """Return 1 for each slot of the store that is this node's by the ring, and is not served now; None where there is none."""
+        """Return a slot map with 1 for the store's slots that are assigned here but not served now; None if there are none."""
         quorum = self._quorum_of(store)
         if quorum is None or self._quorum is None:
             return self.waiting
@@ -158,13 +158,13 @@ class Router:
         return unserved if 1 in unserved else None
 
     def refusal(self, store: Store, slot: int) -> str:
-        """Return the error line for a slot that is not served and will not be by itself; empty where it may be soon."""
+        """Return the error for an unserved slot that will not recover by itself; empty if it may be served soon."""
         quorum = self._quorum_of(store)
         return quorum.primary.refusal(slot) if quorum is not None else ""
 
     def owned(self, store: Store) -> bytearray | None:
-        """Return 1 for each slot of the store whose commands run here, else 0; None where all do."""
-        # Asked once a read of a client: `_quorum_of` and `waiting`, spelt out, are half of it.
+        """Return a slot map with 1 for the store's slots whose commands run locally; None if all do."""
+        # Called once per client read. `_quorum_of` and `waiting` are inlined, because the calls would be half its cost.
         if self._quorum is not None and store.level != ASYNC:
             quorum = self._quorum.of(store)
             if quorum is not None:
@@ -186,17 +186,17 @@ class Router:
 
     @property
     def decisive(self) -> tuple[Ring, Handover | None]:
-        """What `owned` follows from for stores of level `async`: it stays while ``view`` and ``waiting`` of these do."""
+        """The inputs of `owned` for `async` stores. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
     def _quorum_of(self, store: Store) -> QuorumStore | None:
-        """Return what there is to know of a store of level quorum; None for one of another level."""
+        """Return the quorum state of a store; None if it has another consistency level."""
         return self._quorum.of(store) if self._quorum is not None and store.level != ASYNC else None
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
     ) -> list[bytes] | bytes | None:
-        """Have commands run where their keys are (`hypercache.resp.contracts.Router`)."""
+        """Run commands on the nodes that serve their keys (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
         owned = self.owned(store)
         if owned is None and store.source is None and not session.clustered:
@@ -213,32 +213,32 @@ class Router:
         *,
         alone: bool = False,
     ) -> list[bytes] | bytes | None:
-        """Have commands run at the nodes that have their keys, where this one has not all (``alone``)."""
+        """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
         if not alone and entries[0].everywhere:
             self.everywhere.run(session, Piece(entries[0], requests[0], pending, 0))
-        elif not self._run_plain(session, entries, requests, pending):
+        elif not self._route_single_key(session, entries, requests, pending):
             pairs = enumerate(zip(entries, requests, strict=True))
-            self._dispatch(session, [Piece(entry, request, pending, place) for place, (entry, request) in pairs])
+            self._dispatch(session, [Piece(entry, request, pending, index) for index, (entry, request) in pairs])
         return pending.settle()
 
-    def _run_plain(
+    def _route_single_key(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
-        """Have commands on one key each run where their keys are; False where the run is of another kind, and nothing was done."""
+        """Route a batch of single-key commands on the fast path. Return False, having done nothing, if it does not qualify."""
         primaries = self.passes_on(session)
         nodes = spread(entries, requests, primaries) if primaries else None
         if nodes is None:
             return False
         here = nodes.pop(self._ring.view.own_id, None)
-        for node, places in nodes.items():
-            self.forwarding.send_forwarded_batch(node, ForwardedBatch(session, entries, requests, pending, places))
+        for node, indexes in nodes.items():
+            self.forwarding.send_forwarded_batch(node, ForwardedBatch(session, entries, requests, pending, indexes))
         if here is not None:
             call = pending.call
-            pending.put_some(here, [call(entries[place], requests[place]) for place in here])
+            pending.put_some(here, [call(entries[index], requests[index]) for index in here])
         return True
 
     def passes_on(self, session: Session) -> tuple[int, ...]:
-        """Return the primary of each slot where nothing more is asked of a client's commands on one key each; else nothing."""
+        """Return the primary of each slot if the client's single-key commands need no special handling; otherwise ``()``."""
         store: Any = session.store
         if store.level != ASYNC or store.guard is not None or store.source is not None:
             return ()
@@ -249,49 +249,49 @@ class Router:
         return () if session.server.scheduler.suspended or session.tracking is not None else self.primaries(store)
 
     def passes_on_guarded(self, session: Session) -> tuple[int, ...]:
-        """Do as `passes_on` for a store with a guard, for this moment; 0 for slots of other nodes where these want more care."""
+        """Like `passes_on` for a store with a reply barrier, valid only now. All primaries are 0 if bundling is not safe."""
         store: Any = session.store
         if self.halted or session.readonly or session.tracking is not None:
             return ()
         if store.pressure is not None and not store.pressure.admits(store, session.server.table.commands["set"]):
             return ()
-        # Commands of several clients share one answer: a slot without a majority would hold up those of others.
-        shares = not (session.forwarded or self._redirects(session))
+        # Commands of several clients share one response, so a slot without a majority would delay the other clients.
+        may_bundle = not (session.forwarded or self._redirects(session))
         if store.level == ASYNC:
             if self.waiting is not None:
                 return ()
         elif self._quorum is None or not self._quorum.serves_all(store):
             return ()
         else:
-            shares = shares and self._quorum.has_majorities
-        return self.primaries(store) if shares else _NOWHERE
+            may_bundle = may_bundle and self._quorum.has_majorities
+        return self.primaries(store) if may_bundle else _NOWHERE
 
     def bounded(self, session: Session, call: Call) -> Call:
-        """Return what runs a command here, unless it would make a value that the store cannot tell its replicas."""
+        """Wrap ``call`` so that it rejects commands that would create a value too large to replicate."""
         store: Any = session.store
         if self._quorum is None or self._quorum_of(store) is None:
             return call
         return bounded(session.server, call, self._quorum.value_max)
 
     def _until(self, session: Session) -> float:
-        """Return until when a client's commands may wait here for room: one at another node must hear of them in time."""
+        """Return until when commands may wait here for memory; 0 for no limit. A forwarding node needs its response in time."""
         return self._clock.seconds() + self._timeout * FORWARD_WAIT_SHARE if session.forwarded else 0.0
 
     def _checked(self, session: Session, store: Store, call: Call, entries: Sequence[Command]) -> Call:
-        """Return what runs a command here, unless its slot is another's by then.
+        """Wrap ``call`` so that it replies MOVED if the command's slot has moved by the time it runs.
 
-        It may have waited for its keys, for room, or for a script.
+        The command may have waited for its keys, for memory or for a script.
         """
         if store.source is None and store.pressure is None and not any(entry.runs_script for entry in entries):
             return call
 
-        # Slots of which a command is tried again: those behind it must be, too, though the slot may be this node's again.
+        # Slots with a redirected command. Later commands on them are redirected too, to keep their order if the slot returns.
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
             owned = self.owned(store)
             if owned is not None or passed:
-                slots = [slot_of(request[at]) for at in key_places(entry, request)]
+                slots = [slot_of(request[pos]) for pos in key_places(entry, request)]
                 for slot in slots:
                     if slot in passed or (
                         owned is not None and not owned[slot] and not (session.readonly and self._may_read_here(store, entry, slot))
@@ -303,86 +303,86 @@ class Router:
         return checked
 
     def primaries(self, store: Store) -> tuple[int, ...]:
-        """Return the primary of each slot of a store; 0 where there is none."""
+        """Return the primary of each slot of a store; 0 for a slot without one."""
         quorum = self._quorum_of(store)
         if quorum is not None and self._quorum is not None:
             return self._quorum.primaries(quorum)
         return self._ring.view.primaries_by(store.replicas or self._replicas)
 
     def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
-        """Never: this node runs such commands itself."""
+        """Raise AssertionError. Only a proxy delegates such commands; a node runs them itself."""
         raise AssertionError(f"{entry.name} is for nodes")
 
-    # Where each goes
+    # Dispatch
 
-    def _dispatch(self, session: Session, pieces: Sequence[Piece]) -> None:
-        """Send each piece where it belongs; those for the same node leave in their order."""
+    def _dispatch(self, session: Session, tasks: Sequence[Piece]) -> None:
+        """Send each task to its node, preserving the order per node."""
         if self.halted:
-            refuse(pieces, self.halted)
+            refuse(tasks, self.halted)
             return
         store: Any = session.store
         primaries = self.primaries(store)
         if not (self._ring.view.version or primaries[0]):
-            # This node has not heard of the ring yet.
-            self._put_off(session, list(pieces))
+            # This node has not received the ring yet.
+            self._put_off(session, list(tasks))
             return
         here: list[Piece] = []
-        away: dict[int, list[Piece]] = {}
+        remote: dict[int, list[Piece]] = {}
         own = self._ring.view.own_id
         quorum = self._quorum_of(store)
         waiting: bytearray | None
         if quorum is not None and self._quorum is not None:
             waiting = self._quorum.unserved(quorum)
             if quorum.primary.pending.is_full:
-                refuse(pieces, TOO_MANY_PENDING)
+                refuse(tasks, TOO_MANY_PENDING)
                 return
         else:
             waiting = self.waiting
-        held: list[Piece] = []
+        deferred: list[Piece] = []
         redirects = self._redirects(session)
-        for piece in pieces:
-            entry, request = piece.entry, piece.request
+        for task in tasks:
+            entry, request = task.entry, task.request
             slot = only_slot(entry, request)
-            late = -1 if waiting is None else _first_of(waiting, entry, request)
-            if late >= 0 and (quorum is not None or not (session.readonly and "readonly" in entry.flags)):
-                refusal = self.refusal(store, late)
+            unserved_slot = -1 if waiting is None else _first_marked_slot(waiting, entry, request)
+            if unserved_slot >= 0 and (quorum is not None or not (session.readonly and "readonly" in entry.flags)):
+                refusal = self.refusal(store, unserved_slot)
                 if refusal:
-                    piece.refuse(refusal)
+                    task.refuse(refusal)
                     continue
                 if slot < 0:
-                    # What follows on its other keys must wait behind it.
-                    waiting = _with(waiting, entry, request)
+                    # Later commands on its other keys must wait for it.
+                    waiting = _mark_slots(waiting, entry, request)
                 if session.forwarded:
-                    piece.refuse(self._moved(late, own))
+                    task.refuse(self._moved(unserved_slot, own))
                 else:
-                    held.append(piece)
+                    deferred.append(task)
             elif slot >= 0:
                 node = primaries[slot]
                 if node == own or (session.readonly and self._may_read_here(store, entry, slot)):
-                    here.append(piece)
+                    here.append(task)
                 elif not node:
-                    piece.refuse(DOWN.format(slot=slot))
-                elif session.forwarded or (redirects and self._is_known() and self._client_address(node)):
-                    piece.refuse(self._moved(slot, node))
+                    task.refuse(DOWN.format(slot=slot))
+                elif session.forwarded or (redirects and self._ring_has_propagated() and self._client_address(node)):
+                    task.refuse(self._moved(slot, node))
                 else:
-                    away.setdefault(node, []).append(piece)
+                    remote.setdefault(node, []).append(task)
             elif not key_places(entry, request):
-                here.append(piece)
+                here.append(task)
             elif redirects or not may_split(entry):
-                piece.refuse(CROSS_SLOT)
+                task.refuse(CROSS_SLOT)
             else:
-                self._spread(session, piece, primaries, here, away)
-        for node, theirs in away.items():
-            self.forwarding.send(node, session, theirs)
+                self._spread(session, task, primaries, here, remote)
+        for node, node_tasks in remote.items():
+            self.forwarding.send(node, session, node_tasks)
         if here:
             self._run_here(session, here)
-        if held:
-            call = self._put_off(session, held)
+        if deferred:
+            call = self._put_off(session, deferred)
             if call is not None:
                 self._held[call] = None
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
-        """Return the error line that sends a client of Redis Cluster to where a command's keys are; empty where they are here."""
+        """Return the MOVED or CROSSSLOT error for a Redis Cluster client; empty if the command is not redirected."""
         if not key_places(entry, request):
             return ""
         slot = only_slot(entry, request)
@@ -392,19 +392,19 @@ class Router:
         node = self.primaries(store)[slot]
         if node in (NOBODY, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, slot)):
             return ""
-        return self._moved(slot, node) if self._is_known() and self._client_address(node) else ""
+        return self._moved(slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
 
     def _redirects(self, session: Session) -> bool:
-        """Say whether a client is told where to go instead of having its commands forwarded, or split."""
+        """Return whether a client gets redirects instead of having its commands forwarded or split."""
         return self._redirect or session.clustered
 
     def see_ring(self) -> None:
-        """Take note of a ring that has changed: before others surely go by it, too, no client is sent to them."""
+        """If the ring has changed, suspend redirects until the other nodes have had time to receive it."""
         if self._ring.view is not self._redirect_view:
             self._redirect_view, self._redirect_from = self._ring.view, self._clock.seconds() + REDIRECT_DELAY_SECONDS
 
-    def _is_known(self) -> bool:
-        """Say whether others surely go by this ring, too: else a client that is sent to one of them is sent back."""
+    def _ring_has_propagated(self) -> bool:
+        """Return whether the other nodes have had time to receive this ring. Before that, they would redirect a client back."""
         self.see_ring()
         now: float = self._clock.seconds()
         return now >= self._redirect_from
@@ -414,7 +414,7 @@ class Router:
         return f"MOVED {slot} {host}:{port}"
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
-        """Say whether a client that takes what a replica has may have this from here."""
+        """Return whether a READONLY client may run this command on the local replica."""
         if "readonly" not in entry.flags or store.level == QUORUM:
             return False
         view = self._ring.view
@@ -423,48 +423,48 @@ class Router:
     def _spread(
         self,
         session: Session,
-        piece: Piece,
+        task: Piece,
         primaries: Sequence[int],
         here: list[Piece],
-        away: dict[int, list[Piece]],
+        remote: dict[int, list[Piece]],
     ) -> None:
-        """Split a command over the nodes that have its keys; where an argument is missing none gets its part."""
-        if not are_whole(piece.entry, len(piece.request)):
-            piece.refuse(f"ERR wrong number of arguments for '{piece.entry.name}' command")
+        """Split a multi-key command across the nodes that serve its keys. If an argument is missing, no part is sent."""
+        if not are_whole(task.entry, len(task.request)):
+            task.refuse(f"ERR wrong number of arguments for '{task.entry.name}' command")
             return
-        parts = split(piece.entry, piece.request, primaries)
+        parts = split(task.entry, task.request, primaries)
         own = self._ring.view.own_id
         if 0 in parts:
-            slot = next(slot for at in key_places(piece.entry, piece.request) if not primaries[slot := slot_of(piece.request[at])])
-            piece.refuse(DOWN.format(slot=slot))
+            slot = next(slot for pos in key_places(task.entry, task.request) if not primaries[slot := slot_of(task.request[pos])])
+            task.refuse(DOWN.format(slot=slot))
             return
         if session.forwarded and set(parts) != {own}:
             slot = next(
-                slot for at in key_places(piece.entry, piece.request) if primaries[slot := slot_of(piece.request[at])] != own
+                slot for pos in key_places(task.entry, task.request) if primaries[slot := slot_of(task.request[pos])] != own
             )
-            piece.refuse(self._moved(slot, primaries[slot]))
+            task.refuse(self._moved(slot, primaries[slot]))
             return
-        joint = _Join(session.server, piece, list(parts.values()))
-        for place, (node, part) in enumerate(parts.items()):
-            share = Piece(piece.entry, part.request, joint, place)
+        merger = _Join(session.server, task, list(parts.values()))
+        for index, (node, part) in enumerate(parts.items()):
+            subtask = Piece(task.entry, part.request, merger, index)
             if node == own:
-                here.append(share)
+                here.append(subtask)
             else:
-                away.setdefault(node, []).append(share)
+                remote.setdefault(node, []).append(subtask)
 
-    def _run_here(self, session: Session, pieces: list[Piece]) -> None:
+    def _run_here(self, session: Session, tasks: list[Piece]) -> None:
         store: Any = session.store
-        entries = [piece.entry for piece in pieces]
-        requests = [piece.request for piece in pieces]
-        call = self.bounded(session, pieces[0].sink.call)
+        entries = [task.entry for task in tasks]
+        requests = [task.request for task in tasks]
+        call = self.bounded(session, tasks[0].sink.call)
 
         def done(replies: list[bytes]) -> None:
             moved = []
-            for piece, reply in zip(pieces, replies, strict=True):
+            for task, reply in zip(tasks, replies, strict=True):
                 if reply.startswith(MOVED) and not (session.forwarded or self._redirects(session)):
-                    moved.append(piece)
+                    moved.append(task)
                 else:
-                    piece.answer(reply)
+                    task.answer(reply)
             if moved:
                 self._put_off(session, moved)
 
@@ -472,46 +472,46 @@ class Router:
         if replies is not None:
             done(replies)
 
-    # What is tried again
+    # Retries
 
     def wake(self) -> None:
-        """Try at once what waited for slots: some were handed over."""
+        """Retry immediately the commands that were waiting for slots, because some have been handed over."""
         held, self._held = self._held, WeakKeyDictionary()
         for call in list(held):
             if call.active():
                 call.reset(0)
 
-    def _put_off(self, session: Session, pieces: list[Piece]) -> Any:
-        """Try pieces again a little later, while there is time; return the call that does it, None where there is none."""
-        wait = next_attempt(pieces, self._clock.seconds())
+    def _put_off(self, session: Session, tasks: list[Piece]) -> Any:
+        """Schedule a retry and return its timer. If the deadline would pass first, fail the tasks and return None."""
+        wait = next_attempt(tasks, self._clock.seconds())
         if wait is None:
-            refuse(pieces, _UNREACHED)
+            refuse(tasks, _UNREACHABLE)
             return None
-        return self._clock.callLater(wait, self._dispatch, session, pieces)
+        return self._clock.callLater(wait, self._dispatch, session, tasks)
 
 
-def _first_of(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:
-    """Return the first of a command's slots that is one of these; -1 where none is."""
-    return next((slot for at in key_places(entry, request) if slots[slot := slot_of(request[at])]), -1)
+def _first_marked_slot(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:
+    """Return the first of a command's slots that is set in ``slots``, or -1."""
+    return next((slot for pos in key_places(entry, request) if slots[slot := slot_of(request[pos])]), -1)
 
 
-def _with(slots: Sequence[int] | None, entry: Command, request: list[bytes]) -> bytearray:
-    """Return slots and those of a command, 1 for each."""
+def _mark_slots(slots: Sequence[int] | None, entry: Command, request: list[bytes]) -> bytearray:
+    """Return a copy of the slot map with the command's slots set to 1."""
     found = bytearray(slots or b"")
-    for at in key_places(entry, request):
-        found[slot_of(request[at])] = 1
+    for pos in key_places(entry, request):
+        found[slot_of(request[pos])] = 1
     return found
 
 
 class PendingBatch:
-    """The commands of one run, and the replies that are there.
+    """Collects the replies to one batch of commands.
 
     Args:
-        done: takes the replies, where they are not there at once.
-        deadline: when nothing is tried again any more, by the clock.
+        done: called with the replies, unless they are all available immediately.
+        deadline: the reactor time after which commands are not retried.
 
     Attributes:
-        count, call, deadline: as given.
+        count, call, deadline: see the arguments.
     """
 
     __slots__ = ("_done", "_missing", "_replies", "_settled", "call", "count", "deadline")
@@ -525,50 +525,50 @@ class PendingBatch:
         self.deadline = deadline
 
     def put(self, place: int, reply: bytes) -> None:
-        """Take one reply."""
+        """Store one reply."""
         self._replies[place] = reply  # type: ignore[index]
         self._missing -= 1
         if not self._missing and self._settled:
             self._done(self._replies)
 
-    def put_some(self, places: Sequence[int], replies: Sequence[bytes]) -> None:
-        """Take several replies."""
-        held = self._replies
-        for place, reply in zip(places, replies, strict=True):
-            held[place] = reply  # type: ignore[index]
-        self._missing -= len(places)
+    def put_some(self, indexes: Sequence[int], replies: Sequence[bytes]) -> None:
+        """Store several replies."""
+        collected = self._replies
+        for index, reply in zip(indexes, replies, strict=True):
+            collected[index] = reply  # type: ignore[index]
+        self._missing -= len(indexes)
         if not self._missing and self._settled:
-            self._done(held)
+            self._done(collected)
 
     def put_all(self, replies: bytes) -> None:
-        """Take all replies, joined; there is no error among them."""
+        """Store all replies, concatenated. None of them is an error."""
         self._replies = replies
         self._missing = 0
         if self._settled:
             self._done(replies)
 
     def settle(self) -> list[bytes] | bytes | None:
-        """Return the replies where all are there; from now on they go to ``done``."""
+        """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""
         self._settled = True
         return None if self._missing else self._replies
 
 
 class _Join:
-    """The parts of one command that is split, and the replies to them that are there."""
+    """Collects and merges the replies to the parts of a split command."""
 
     __slots__ = ("_missing", "_parts", "_piece", "_replies", "_server", "call", "deadline")
 
-    def __init__(self, server: ServerContext, piece: Piece, parts: list[Part]) -> None:
+    def __init__(self, server: ServerContext, task: Piece, parts: list[Part]) -> None:
         self._server = server
-        self._piece = piece
+        self._piece = task
         self._parts = parts
         self._replies = [b""] * len(parts)
         self._missing = len(parts)
-        self.call = piece.sink.call
-        self.deadline = piece.sink.deadline
+        self.call = task.sink.call
+        self.deadline = task.sink.deadline
 
     def put(self, place: int, reply: bytes) -> None:
-        """Take the reply to one part."""
+        """Store the reply to one part."""
         self._replies[place] = reply
         self._missing -= 1
         if not self._missing:

@@ -1,4 +1,4 @@
-"""Commands that are for all slots of a store: every node answers of its own share, and the shares are put together."""
+"""Scatter-gather for commands on a whole store: each node answers for its own slots, and the replies are merged."""
 
 from __future__ import annotations
 
@@ -28,249 +28,249 @@ if TYPE_CHECKING:
 
     Taker = Callable[[list[bytes]], None]
 
-_UNREACHED: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
-_APART: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
+_UNREACHABLE: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
+_CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
 class Everywhere:
-    """Runs the commands that no single node can answer.
+    """Runs commands that no single node can answer.
 
     Args:
-        link_to: returns the link to a member; None where it cannot be reached.
+        link_to: returns the link to a member; None if it is unreachable.
 
     Attributes:
-        empty: has all members agree that a store of level quorum begins anew; takes its name, and what is called with the reply.
-        is_backlogged: says whether members have much to hear yet of what was changed here.
-        skew_max_ms: how far the nodes' clocks may be apart for a flush, in milliseconds.
+        empty: flushes a quorum store through Raft. Takes the store's name and a callback for the reply.
+        is_backlogged: returns whether replication of this node's changes is lagging.
+        skew_max_ms: the maximum clock skew between nodes for a flush, in milliseconds.
     """
 
     def __init__(self, router: Router, link_to: Callable[[int], PeerLink | None], clock: Any) -> None:
         self._router = router
         self._clock = clock
         self._forwarding = Forwarding(link_to, _give_up)
-        self.empty: Callable[[str, Callable[[bytes], None]], None] = _cannot
-        self.is_backlogged: Callable[[], bool] = _nobody_is_behind
+        self.empty: Callable[[str, Callable[[bytes], None]], None] = _cannot_flush
+        self.is_backlogged: Callable[[], bool] = _no_lag
         self.skew_max_ms = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
-    def run(self, session: Session, piece: Piece) -> None:
-        """Have a command answered."""
-        entry, request = piece.entry, piece.request
+    def run(self, session: Session, task: Piece) -> None:
+        """Run a store-wide command and deliver its reply."""
+        entry, request = task.entry, task.request
         store: Any = session.store
         if self._router.halted:
-            piece.refuse(self._router.halted)
+            task.refuse(self._router.halted)
             return
         try:
             if entry.flushes:
                 check_flush(request)
-                # A key that the storage tier alone has is in no slot here: there a flush is always that of the whole store.
+                # Keys that exist only in the storage tier are in no local slot, so a backed store is always flushed as a whole.
                 if session.clustered and store.backing is None:
-                    self._empty_share(session, piece, entry.flushes.encode())
+                    self._flush_own_slots(session, task, entry.flushes.encode())
                 elif store.level == QUORUM:
-                    self._begin_anew(session, piece)
+                    self._flush_quorum_store(session, task)
                 else:
-                    self._flush(session, piece, entry.flushes.encode())
+                    self._flush(session, task, entry.flushes.encode())
                 return
             assert entry.shares is not None, "all that is for everywhere flushes or has shares"
             shares = entry.shares(session, request)
         except CommandError as refusal:
-            piece.refuse(refusal.line)
+            task.refuse(refusal.line)
             return
-        except Exception as failure:  # noqa: BLE001 - one command's bug must not take the connection or the node along
+        except Exception as failure:  # noqa: BLE001 - a bug in one command must not take down the connection or the node
             session.server.report_failure(entry.name, failure)
-            piece.answer(INTERNAL_ERROR)
+            task.answer(INTERNAL_ERROR)
             return
-        self._go_on(session, piece, shares, piece.sink.deadline - self._clock.seconds())
+        self._run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
 
-    def _go_on(self, session: Session, piece: Piece, shares: Shares, patience: float) -> None:
-        """Ask all nodes for their shares, then for what comes next, if there is something; each time they have so many seconds."""
+    def _run_round(self, session: Session, task: Piece, shares: Shares, timeout: float) -> None:
+        """Query all nodes and merge their replies. Repeat if the merge requests another round, with ``timeout`` seconds each."""
 
-        def taken(replies: list[bytes]) -> None:
+        def on_replies(replies: list[bytes]) -> None:
             try:
                 joined = shares.join(replies)
             except Exception as failure:  # noqa: BLE001 - see above
-                session.server.report_failure(piece.entry.name, failure)
+                session.server.report_failure(task.entry.name, failure)
                 joined = INTERNAL_ERROR
             if not isinstance(joined, Shares):
-                piece.answer(joined)
+                task.answer(joined)
             elif not session.closing:
-                piece.sink.deadline = self._clock.seconds() + patience
-                self._clock.callLater(0, self._go_on, session, piece, joined, patience)
+                task.sink.deadline = self._clock.seconds() + timeout
+                self._clock.callLater(0, self._run_round, session, task, joined, timeout)
 
-        self._ask(session, piece, shares.entry, shares.arguments, taken)
+        self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 
     def ask_others(self, session: Session, entry: Command, request: list[bytes], done: Taker) -> None:
-        """Have every other node that can be reached run a command; ``done`` is called with what they answered.
+        """Run a command on every other reachable node, and call ``done`` with their replies.
 
         Args:
-            session: whose store and protocol count.
-            entry: the command; it is about no store.
-            request: it, with its arguments.
-            done: takes the replies, perhaps before this returns.
+            session: supplies the store and the protocol version.
+            entry: the command table entry. The command must not depend on a store.
+            request: the command with its arguments.
+            done: receives the replies, possibly before this method returns.
         """
         nodes = [node for node in self._reachable() if node != self._router.view.own_id]
         if not nodes:
             done([])
             return
-        sink = _Gathered(len(nodes), done, _never, self._clock.seconds())
-        for place, node in enumerate(nodes):
-            self._forwarding.send(node, session, [Piece(entry, request, sink, place)])
+        sink = _Gathered(len(nodes), done, _never_local, self._clock.seconds())
+        for index, node in enumerate(nodes):
+            self._forwarding.send(node, session, [Piece(entry, request, sink, index)])
 
-    # Emptying
+    # Flushing
 
-    def _flush(self, session: Session, piece: Piece, which: bytes) -> None:
-        """Empty the store in every node that can be reached under one stamp, later than all that they have given.
+    def _flush(self, session: Session, task: Piece, which: bytes) -> None:
+        """Flush the store on every reachable node with one stamp that is later than any stamp they have issued.
 
-        So nothing that was written before survives, and whatever is written afterwards, on whichever node, has a later stamp.
+        No earlier write survives, and every later write, on any node, gets a later stamp.
         """
         nodes = self._reachable()
         if not nodes:
-            # This node has not heard of the ring yet, or is cut off from it.
-            if self._clock.seconds() < piece.sink.deadline:
-                self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._flush, session, piece, which)
+            # This node has not received the ring yet, or is partitioned from it.
+            if self._clock.seconds() < task.sink.deadline:
+                self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._flush, session, task, which)
             else:
-                piece.refuse(_UNREACHED)
+                task.refuse(_UNREACHABLE)
             return
 
         def clocks(replies: list[bytes]) -> None:
             stamps = [int(reply.split(b"\r\n")[1]) for reply in replies]
-            apart_ms = milliseconds_of(max(stamps)) - milliseconds_of(min(stamps))
-            if apart_ms > self.skew_max_ms:
-                # All would have to follow the clock that is ahead, and what is written then would be refused by others.
-                piece.refuse(_APART.format(seconds=apart_ms // 1000))
+            skew_ms = milliseconds_of(max(stamps)) - milliseconds_of(min(stamps))
+            if skew_ms > self.skew_max_ms:
+                # All nodes would have to adopt the fastest clock, and other nodes would then reject their writes.
+                task.refuse(_CLOCK_SKEW.format(seconds=skew_ms // 1000))
                 return
             stamp = max(stamps) + STAMP_STEP
             request = shard_queries.share_request(shard_queries.share_flush, which, b"%d" % stamp)
-            self._gather(session, piece, nodes, shard_queries.share_flush, request, lambda replies: piece.answer(OK), piece.answer)
+            self._gather(session, task, nodes, shard_queries.share_flush, request, lambda replies: task.answer(OK), task.answer)
 
         request = shard_queries.share_request(shard_queries.share_clock, which)
-        self._gather(session, piece, nodes, shard_queries.share_clock, request, clocks, piece.answer)
+        self._gather(session, task, nodes, shard_queries.share_clock, request, clocks, task.answer)
 
-    def _empty_share(self, session: Session, piece: Piece, which: bytes) -> None:
-        """Empty what this node is the primary of, once it serves all of that."""
+    def _flush_own_slots(self, session: Session, task: Piece, which: bytes) -> None:
+        """Delete the keys in this node's primary slots, once it serves all of them."""
         delete = session.server.table.commands["del"]
 
         def served(replies: list[bytes]) -> None:
             Emptying(
-                self._router, self._clock, self.is_backlogged, delete, shard_queries.stores_to_flush(session, which), piece.answer
+                self._router, self._clock, self.is_backlogged, delete, shard_queries.stores_to_flush(session, which), task.answer
             )
 
-        self._ask(session, piece, shard_queries.share_count, [], served)
+        self._query_primaries(session, task, shard_queries.share_count, [], served)
 
-    def _begin_anew(self, session: Session, piece: Piece) -> None:
-        """Empty a store of level quorum by an entry that all agree on; who serves a slot has heard of it when the reply goes."""
+    def _flush_quorum_store(self, session: Session, task: Piece) -> None:
+        """Flush a quorum store through a Raft entry. The reply is sent only after every primary has applied it."""
 
-        def agreed(reply: bytes) -> None:
+        def on_committed(reply: bytes) -> None:
             if reply == OK:
-                self._ask(session, piece, shard_queries.share_count, [], lambda _: piece.answer(OK))
+                self._query_primaries(session, task, shard_queries.share_count, [], lambda _: task.answer(OK))
             else:
-                piece.answer(reply)
+                task.answer(reply)
 
-        self.empty(session.store.name, agreed)
+        self.empty(session.store.name, on_committed)
 
     # All nodes
 
     def _reachable(self) -> list[int]:
-        """Return the nodes that hold anything and are there; who is not hears of a flush when it is back."""
+        """Return the reachable nodes that hold data. An unreachable node learns of a flush when it returns."""
         view = self._router.view
         return sorted({*((view.live | view.syncing) & {view.own_id, *view.everyone()})})
 
-    def _ask(self, session: Session, piece: Piece, entry: Command, arguments: list[bytes], taker: Taker) -> None:
-        """Ask every primary of its share; again, a little later, where not all answered by the same ring.
+    def _query_primaries(self, session: Session, task: Piece, entry: Command, arguments: list[bytes], callback: Taker) -> None:
+        """Query every primary about its slots. Retry after a delay if they did not all use the same ring.
 
-        Who is a client of Redis Cluster asks each of them itself, and is answered of this node's.
+        A Redis Cluster client queries each node itself, so it gets only this node's part.
         """
         store: Any = session.store
         nodes = {self._router.view.own_id} if session.clustered else set(self._router.primaries(store))
-        if 0 in nodes and not self._router.version and self._clock.seconds() < piece.sink.deadline:
-            self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._ask, session, piece, entry, arguments, taker)
+        if 0 in nodes and not self._router.version and self._clock.seconds() < task.sink.deadline:
+            self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             return
         if 0 in nodes:
-            piece.refuse("CLUSTERDOWN some slots of the store are not served: no replica of them is there")
+            task.refuse("CLUSTERDOWN some slots of the store are not served: no replica of them is there")
             return
         request = shard_queries.share_request(entry, b"%d" % self._router.division(store), *arguments)
 
-        def again(fault: bytes) -> None:
-            if fault.startswith(_RETRIED) and self._clock.seconds() < piece.sink.deadline:
-                self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._ask, session, piece, entry, arguments, taker)
+        def retry(error_reply: bytes) -> None:
+            if error_reply.startswith(_RETRIED) and self._clock.seconds() < task.sink.deadline:
+                self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             else:
-                piece.answer(fault)
+                task.answer(error_reply)
 
-        self._gather(session, piece, sorted(nodes), entry, request, taker, again)
+        self._gather(session, task, sorted(nodes), entry, request, callback, retry)
 
     def _gather(
         self,
         session: Session,
-        piece: Piece,
+        task: Piece,
         nodes: list[int],
         entry: Command,
         request: list[bytes],
-        taker: Taker,
+        callback: Taker,
         failed: Callable[[bytes], None],
     ) -> None:
-        """Have nodes run a command each, and give all their replies to ``taker``, or one's error to ``failed``."""
+        """Run a command on each node. Pass all replies to ``callback``, or the first error to ``failed``."""
 
-        def taken(replies: list[bytes]) -> None:
-            fault = next((reply for reply in replies if reply.startswith(b"-")), None)
-            if fault is None:
-                taker(replies)
+        def on_replies(replies: list[bytes]) -> None:
+            error_reply = next((reply for reply in replies if reply.startswith(b"-")), None)
+            if error_reply is None:
+                callback(replies)
             else:
-                failed(fault)
+                failed(error_reply)
 
-        sink = _Gathered(len(nodes), taken, piece.sink.call, piece.sink.deadline)
-        for place, node in enumerate(nodes):
-            asked = Piece(entry, request, sink, place)
+        sink = _Gathered(len(nodes), on_replies, task.sink.call, task.sink.deadline)
+        for index, node in enumerate(nodes):
+            subtask = Piece(entry, request, sink, index)
             if node == self._router.view.own_id:
-                self._run_here(session, asked)
+                self._run_here(session, subtask)
             else:
-                self._forwarding.send(node, session, [asked])
+                self._forwarding.send(node, session, [subtask])
 
-    def _run_here(self, session: Session, piece: Piece) -> None:
-        """Answer of this node's own share; the reply waits for what others wait for."""
+    def _run_here(self, session: Session, task: Piece) -> None:
+        """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""
         store: Any = session.store
 
         def done(replies: list[bytes]) -> None:
-            piece.answer(replies[0])
+            task.answer(replies[0])
 
-        replies = run_here(store, [piece.entry], [piece.request], piece.sink.call, done)
+        replies = run_here(store, [task.entry], [task.request], task.sink.call, done)
         if replies is not None:
             done(replies)
 
 
 class _Gathered:
-    """The replies of several nodes."""
+    """Collects the replies of several nodes."""
 
-    __slots__ = ("_missing", "_replies", "_taker", "call", "deadline")
+    __slots__ = ("_callback", "_missing", "_replies", "call", "deadline")
 
-    def __init__(self, count: int, taker: Taker, call: Callable[[Command, list[bytes]], bytes], deadline: float) -> None:
+    def __init__(self, count: int, callback: Taker, call: Callable[[Command, list[bytes]], bytes], deadline: float) -> None:
         self._replies = [b""] * count
         self._missing = count
-        self._taker = taker
+        self._callback = callback
         self.call = call
         self.deadline = deadline
 
     def put(self, place: int, reply: bytes) -> None:
-        """Take one node's."""
+        """Store one node's reply."""
         self._replies[place] = reply
         self._missing -= 1
         if not self._missing:
-            self._taker(self._replies)
+            self._callback(self._replies)
 
 
-def _never(entry: Command, request: list[bytes]) -> bytes:
-    """Never: others are asked."""
+def _never_local(entry: Command, request: list[bytes]) -> bytes:
+    """Raise AssertionError, because these commands run only on other nodes."""
     raise AssertionError(f"{entry.name} is for other nodes")
 
 
-def _cannot(name: str, done: Callable[[bytes], None]) -> None:
+def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
     done(error(f"ERR store '{name}' cannot be emptied from here"))
 
 
-def _nobody_is_behind() -> bool:
-    """Say that nobody has to be waited for."""
+def _no_lag() -> bool:
+    """Report no replication lag; the default."""
     return False
 
 
-def _give_up(session: Session, pieces: list[Piece]) -> None:
-    """Leave it to who put the shares together whether to ask again."""
-    refuse(pieces, _UNREACHED)
+def _give_up(session: Session, tasks: list[Piece]) -> None:
+    """Fail the tasks. The caller that merges the replies decides whether to retry."""
+    refuse(tasks, _UNREACHABLE)

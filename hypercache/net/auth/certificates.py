@@ -1,4 +1,4 @@
-"""Whom a certificate names: a user, or a node by ``hypercache://<cluster id>/<node id>`` (wire-protocol.md, section 4)."""
+"""Identities in certificates: a user name, or a node as ``hypercache://<cluster id>/<node id>`` (wire-protocol.md, section 4)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _ID_MAX: Final = (1 << 64) - 1
 
 
 def node_uri(identity: CertificateIdentity) -> str:
-    """Return how a certificate names a node."""
+    """Return the URI that identifies a node in a certificate."""
     return f"{_SCHEME}//{identity.cluster_id}/{identity.node_id}"
 
 
 def user_in(certificate: Certificate, *, by: str) -> str:
-    """Return the user that a client's certificate names, empty if it names none or several.
+    """Return the user named by a client certificate; empty if it names none or several.
 
-    ``by`` is ``common-name`` or ``alternative-name``: an e-mail address, a host's name or a URI.
+    ``by`` is ``common-name`` or ``alternative-name``. The latter accepts an e-mail address, a host name or a URI.
     """
     try:
         if by == "common-name":
@@ -41,13 +41,13 @@ def user_in(certificate: Certificate, *, by: str) -> str:
 
 
 def identity_in(certificate: Certificate) -> CertificateIdentity | None:
-    """Return the node that a certificate names; None where it names none, several, or one that cannot be."""
+    """Return the node named by a certificate; None if it names none, several, or an invalid one."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = [uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.lower().startswith(_SCHEME)]
     except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
         return None
-    # With two names it would be either node, whichever is asked for.
+    # A certificate with two node URIs could act as either node.
     match = _NODE_URI.fullmatch(uris[0]) if len(uris) == 1 else None
     if match is None:
         return None

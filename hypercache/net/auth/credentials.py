@@ -1,10 +1,10 @@
-"""The keys that nodes authenticate with: one credential, all that a node holds, and their text.
+"""Node authentication keys: credentials, the keyring and the key file format.
 
-Their text is a line of JSON each, so that a file of keys can be read, edited and appended to by hand::
+The format is one JSON object per line, so that a key file can be read, edited and appended to by hand::
 
     {"id": "2027-01", "node": 0, "from": "2027-01-01T00:00:00Z", "to": "2028-01-01T00:00:00Z", "key": "c2l4dGVlbiB0aW1lcyB0d28…"}
 
-``node`` may be left out, which is 0: any member. Empty lines and those that begin with ``#`` count for nothing.
+``node`` is optional and defaults to 0, meaning any member. Empty lines and lines that start with ``#`` are ignored.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ _LATEST_SECONDS: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestam
 
 
 class NodeCredential(msgspec.Struct, frozen=True, gc=False):
-    """A key, whose it is, and when it is valid. Raises ConfigurationError where one of these is out of range."""
+    """A key with its owner and validity period. Raises ConfigurationError if a field is out of range."""
 
-    key_id: str  # its name; it travels in Hello, and is no secret
-    node_id: int  # the node that proves its id with it; `ANY_NODE` for a key that all members share
+    key_id: str  # the key's name; it is sent in Hello and is not secret
+    node_id: int  # the node that the key is bound to; `ANY_NODE` for a key that all members share
     key: bytes  # 32 bytes
     valid_from: float  # Unix seconds
-    valid_to: float  # Unix seconds; the first at which it is not valid any more
+    valid_to: float  # Unix seconds, exclusive
 
     def __post_init__(self) -> None:
         if not 0 < len(self.key_id.encode()) <= _KEY_ID_MAX_BYTES or not self.key_id.isprintable():
@@ -51,7 +51,7 @@ class NodeCredential(msgspec.Struct, frozen=True, gc=False):
         return f"NodeCredential({self.key_id!r}, node_id={self.node_id}, {instant(self.valid_from)} to {instant(self.valid_to)})"
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
-        # What msgspec makes for rich and its tracebacks would show the key.
+        # msgspec's default would show the key in rich output and tracebacks.
         return [("key_id", self.key_id), ("node_id", self.node_id)]
 
     def valid(self, now: float, skew: float = 0.0) -> bool:
@@ -60,7 +60,7 @@ class NodeCredential(msgspec.Struct, frozen=True, gc=False):
 
 
 class Keyring:
-    """The keys that a node holds. Raises ConfigurationError where two have one id."""
+    """The keys that a node holds. Raises ConfigurationError if two have the same id."""
 
     __slots__ = ("_by_id", "_by_node")
 
@@ -82,22 +82,22 @@ class Keyring:
         return iter(self._by_id.values())
 
     def find(self, key_id: str) -> NodeCredential | None:
-        """Return the key of an id, None where there is none."""
+        """Return the key with this id, or None."""
         return self._by_id.get(key_id)
 
     def of_node(self, node_id: int) -> tuple[NodeCredential, ...]:
-        """Return the keys that are bound to a node, or with `ANY_NODE` those that all members share, the newest first."""
+        """Return the keys bound to a node, or the shared keys for `ANY_NODE`, newest first."""
         return tuple(self._by_node.get(node_id, ()))
 
     def bound(self, node_id: int, now: float, skew: float) -> bool:
-        """Say whether a node has a key of its own that is valid by any clock that is wrong by no more than the skew, in seconds."""
+        """Return whether a node has its own key that is valid on every clock within ``skew`` seconds of ``now``."""
         return any(each.valid(now, -skew) for each in self._by_node.get(node_id, ()))
 
     def choose(self, node_id: int, now: float, skew: float) -> NodeCredential | None:
-        """Return the key that a node should use, None if it has none.
+        """Return the key that a node should use, or None.
 
-        A node's own key comes before a shared one, and the newest first. ``skew`` is what peers allow for differing clocks, in
-        seconds: a key that is valid only thanks to it is the last choice.
+        The node's own keys take precedence over shared ones, and newer over older. ``skew`` is the clock tolerance of peers, in
+        seconds. A key that is valid only because of it is the last choice.
         """
         candidates = (*self.of_node(node_id), *self.of_node(ANY_NODE))
         for allowed in (0.0, skew):
@@ -108,7 +108,7 @@ class Keyring:
 
 
 class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a line holds; its texts are converted, its values not judged."""
+    """One decoded line of a key file. `NodeCredential` validates the values."""
 
     id: str
     key: bytes
@@ -118,10 +118,10 @@ class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_keys(data: bytes, source: str) -> Keyring:
-    """Return the keys that a text holds.
+    """Parse the contents of a key file.
 
-    ``source`` names the text in errors, such as a file's path. Raises ConfigurationError for a malformed line, a repeated id or too
-    many keys; the text names source and line, and says what to do.
+    ``source`` names the data in errors, usually by its path. Raises ConfigurationError for a malformed line, a duplicate id or too
+    many keys. The message gives the source, the line and the fix.
     """
     decode = msgspec.json.Decoder(_Line).decode
     lines: dict[str, int] = {}
@@ -155,7 +155,7 @@ _FORM: Final = (
 
 
 def key_line(credential: NodeCredential) -> bytes:
-    """Return the line, and its end, that `parse_keys` reads a key from; fractions of seconds are lost."""
+    """Format a key as a line for `parse_keys`, including the newline. Fractions of seconds are dropped."""
     values = {
         "id": credential.key_id,
         "node": credential.node_id,
@@ -167,5 +167,5 @@ def key_line(credential: NodeCredential) -> bytes:
 
 
 def instant(seconds: float) -> str:
-    """Return Unix seconds as a time that RFC 3339 has, without fractions."""
+    """Format Unix seconds as an RFC 3339 time, without fractions."""
     return datetime.fromtimestamp(int(seconds), UTC).isoformat().replace("+00:00", "Z")

@@ -1,18 +1,19 @@
-"""Provider ``hmac``: both sides prove that they hold a key, and sign with what they derive from it (wire-protocol.md, section 3).
+"""Auth provider ``hmac``: mutual proof of a pre-shared key, and derived signing keys (wire-protocol.md, section 3).
 
-Who picks the key: the dialler. Its Hello names a key, the listener looks that key up, and both prove that they hold it. Two kinds
-of key can stand in a file beside each other:
+The dialler chooses the key and names it in Hello. The listener looks it up, and both sides prove that they hold it. A key file can
+mix two kinds of key:
 
-- *Shared*, bound to no node. All members hold it. It proves that a node is a member, not which one.
-- *Bound* to a node, which alone dials with it; the listener must hold the keys of all nodes that it accepts. It proves who the
-  dialler is, to whoever trusts those other holders: a listener could pose as the dialler. It proves of the listener that it was
-  given the dialler's key. So keys a node are for nodes that dial and are not dialled, such as proxies: each has its own key alone,
-  and cannot pose as another. Where any node is to be told from any other, certificates do it (``mtls``).
+- A *shared* key is held by all members. It proves that a node is a member, but not which one.
+- A *bound* key is used for dialling by one node only, and a listener must hold the keys of all nodes that it accepts. It proves the
+  dialler's identity only if the other holders are trusted, because a listener could impersonate the dialler. Of the listener it
+  proves only that it has the dialler's key. Bound keys therefore suit nodes that dial but are never dialled, such as proxies: each
+  holds only its own key and cannot impersonate another. To authenticate every node individually, use certificates (``mtls``).
 
-A node with a valid key of its own uses that one and is not believed with a shared key, or whoever has the shared key could pose as
-it. Of several keys the newest is used, and each is accepted as long as it is valid: a key rotates by standing in all files before
-it begins, and the old one ends when all use the new one. Where clocks differ, keys are accepted earlier and later by the skew; a
-node itself does not count on that while it has another key.
+A node that has a valid bound key must use it. It is rejected with a shared key, or any holder of that key could impersonate it.
+
+The newest key is used, and every valid key is accepted. To rotate, add the new key to all files before it becomes valid, and let
+the old one expire after all nodes use the new one. To tolerate clock skew, keys are accepted slightly outside their validity
+period; a node relies on that only if it has no other key.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _BINDING_BYTES: Final = 32
 
 @implementer(IAuthentication)
 class SharedKeyAuthentication:
-    """The proofs of one link."""
+    """The proofs and session keys of one link."""
 
     __slots__ = ("_binding", "_peer_role", "_session", "expires", "keys", "proof")
 
@@ -46,19 +47,19 @@ class SharedKeyAuthentication:
         own_role, self._peer_role = (DIALLER, LISTENER) if dialled else (LISTENER, DIALLER)
         sends, receives = (session.dialler, session.listener) if dialled else (session.listener, session.dialler)
         self._session = session
-        self._binding = binding  # 32 bytes of the TLS session, empty without TLS
+        self._binding = binding  # the 32-byte TLS channel binding; empty without TLS
         self.proof = proof(session, own_role, binding)
-        self.keys = (sends, receives) if signing else None  # None, or what signs and what verifies
+        self.keys = (sends, receives) if signing else None  # signing key and verification key, or None
         self.expires = expires  # Unix seconds at which the link must be replaced
 
     def verify(self, proof: bytes) -> bool:
-        """Say, in constant time, whether the peer's proof is right."""
+        """Verify the peer's proof in constant time."""
         return verify_proof(self._session, self._peer_role, proof, self._binding)
 
 
 @implementer(IAuthProvider)
 class SharedKeyProvider:
-    """Lets in nodes that hold a key."""
+    """Accepts nodes that prove possession of a key."""
 
     name = "hmac"
     required = True
@@ -74,20 +75,20 @@ class SharedKeyProvider:
         signing: bool = True,
         cluster_id: int = 0,
     ) -> None:
-        self._keys = keys  # returns the keys that are held now
+        self._keys = keys  # returns the current keyring
         self._node_id = node_id
         self._wall = wall
-        self._skew = skew  # seconds by which clocks may differ
-        self._signing = signing  # whether frames are signed over TLS too, where the peer does so; without TLS they always are
-        self._cluster_id = cluster_id  # the cluster that this node is set up for, for the peers' certificates; 0 for none
+        self._skew = skew  # tolerated clock skew, in seconds
+        self._signing = signing  # whether to sign over TLS too, if the peer agrees; always on without TLS
+        self._cluster_id = cluster_id  # the configured cluster id, checked against peer certificates; 0 for none
 
     def key_id(self) -> str:
-        """Return the id of the key to use now; empty where none is valid, which `authenticate` makes an error."""
+        """Return the id of the key to use now; empty if none is valid, which makes `authenticate` fail."""
         chosen = self._keys().choose(self._node_id, self._wall(), self._skew)
         return chosen.key_id if chosen is not None else ""
 
     def authenticate(self, handshake: Handshake) -> SharedKeyAuthentication:
-        """Derive the link's keys from the one that the dialler names. Raises AuthenticationError if that is not acceptable."""
+        """Derive the session keys from the key that the dialler names. Raises AuthenticationError if that is not acceptable."""
         refusal = mismatch(handshake, self._cluster_id)
         if refusal is not None:
             raise AuthenticationError(refusal)
@@ -97,20 +98,25 @@ class SharedKeyProvider:
             credential.key, handshake.hello.nonce, handshake.reply.nonce, handshake.hello_frame, handshake.reply_frame
         )
         return SharedKeyAuthentication(
-            session, dialled=handshake.dialled, binding=handshake.binding, signing=signing, expires=self._end(credential, handshake)
+            session,
+            dialled=handshake.dialled,
+            binding=handshake.binding,
+            signing=signing,
+            expires=self._expiry(credential, handshake),
         )
 
-    def _end(self, credential: NodeCredential, handshake: Handshake) -> float:
+    def _expiry(self, credential: NodeCredential, handshake: Handshake) -> float:
         """Return when a link must be replaced, in Unix seconds.
 
-        The dialler replaces it before its key ends; the listener, whose clock may be ahead, must not cut it before that.
+        The dialler replaces it before its key expires. The listener's clock may be ahead, so it allows for skew and does not close
+        the link first.
         """
         if handshake.dialled and handshake.now < credential.valid_to:
             return credential.valid_to
         return credential.valid_to + self._skew
 
     def _signs(self, handshake: Handshake) -> bool:
-        """Say whether the link's frames are signed: without TLS always, over TLS where both sides want it."""
+        """Return whether the link's frames are signed: always without TLS, and over TLS if both sides enable it."""
         own_signs = bool(handshake.own.capabilities & Capability.SIGNING)
         peer_signs = bool(handshake.peer.capabilities & Capability.SIGNING)
         if handshake.secure:
@@ -122,21 +128,21 @@ class SharedKeyProvider:
         return True
 
     def _credential(self, handshake: Handshake) -> NodeCredential:
-        """Return the key that the dialler names. Raises AuthenticationError if it is unknown, not valid now, or another node's."""
+        """Return the key that the dialler names. Raises AuthenticationError if it is unknown, not valid now or another node's."""
         key_id, dialler, now, skew = handshake.hello.key_id, handshake.hello.node_id, handshake.now, self._skew
         if not key_id:
             raise AuthenticationError("this node has no key that is valid now" if handshake.dialled else "it names no key")
         keys = self._keys()
-        found = keys.find(key_id)
-        # Ids come from the peer: quoted, they cannot forge lines in the log.
-        if found is None:
+        credential = keys.find(key_id)
+        # The id comes from the peer. Quoting it prevents log injection.
+        if credential is None:
             raise AuthenticationError(f"key {key_id!r} is unknown here")
-        if now < found.valid_from - skew:
-            raise AuthenticationError(f"key {key_id!r} is not valid before {instant(found.valid_from)}")
-        if not found.valid(now, skew):
-            raise AuthenticationError(f"key {key_id!r} expired at {instant(found.valid_to)}")
-        if found.node_id not in (ANY_NODE, dialler):
-            raise AuthenticationError(f"key {key_id!r} is node {found.node_id}'s, and node {dialler} uses it")
-        if found.node_id == ANY_NODE and keys.bound(dialler, now, skew):
+        if now < credential.valid_from - skew:
+            raise AuthenticationError(f"key {key_id!r} is not valid before {instant(credential.valid_from)}")
+        if not credential.valid(now, skew):
+            raise AuthenticationError(f"key {key_id!r} expired at {instant(credential.valid_to)}")
+        if credential.node_id not in (ANY_NODE, dialler):
+            raise AuthenticationError(f"key {key_id!r} is node {credential.node_id}'s, and node {dialler} uses it")
+        if credential.node_id == ANY_NODE and keys.bound(dialler, now, skew):
             raise AuthenticationError(f"node {dialler} has a key of its own, and uses the shared key {key_id!r}")
-        return found
+        return credential

@@ -1,4 +1,4 @@
-"""Whether a certificate and a greeting name the same node: what every provider asks."""
+"""Check, used by all providers, that a peer's certificate and its Hello name the same node."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ if TYPE_CHECKING:
 
 
 def mismatch(handshake: Handshake, cluster_id: int = 0) -> str | None:
-    """Return in what the peer's certificate contradicts its Hello, None where it does not.
+    """Describe how the peer's certificate contradicts its Hello; None if they agree.
 
-    A certificate that names no node contradicts nothing. The cluster that one names must be each that is known: the peer's, this
-    node's, and the one that this node is set up for. Where none is known, neither side is a member of anything yet and cannot make
-    the other one a member either; then the node alone is compared.
+    A certificate that names no node always passes. Its cluster id must equal every known one: the peer's, this node's and the
+    configured one. If none is known, neither side is a member yet or can make the other a member, so only the node id is compared.
 
-    ``cluster_id`` is 0 where this node is set up for none.
+    ``cluster_id`` is the configured cluster id, or 0.
     """
     certificate = handshake.certificate
     if certificate is None:

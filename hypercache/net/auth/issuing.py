@@ -1,6 +1,6 @@
-"""A certificate authority for one cluster: it makes certificates for nodes and for clients.
+"""Certificate authority for one cluster, which issues node and client certificates.
 
-Pure: keys and certificates are PEM, and time is an argument; who calls keeps them in files.
+No I/O: keys and certificates are PEM bytes that the caller stores, and the time is an argument.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.net.auth.handshake import CertificateIdentity
 
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
-"""The host names in a node's certificate where none is given."""
+"""The default host names in a node certificate."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._@-]{0,63}")
 _HOST: Final = re.compile(
@@ -36,24 +36,24 @@ _HOST: Final = re.compile(
 
 
 class Issued(msgspec.Struct, frozen=True):
-    """A certificate with its key."""
+    """A certificate and its private key."""
 
     certificate: bytes  # PEM
     key: bytes  # PEM, PKCS #8, not encrypted
 
     @property
     def valid_to(self) -> float:
-        """When it ends, in Unix seconds."""
+        """The expiry time, in Unix seconds."""
         return x509.load_pem_x509_certificate(self.certificate).not_valid_after_utc.timestamp()
 
 
 def make_authority(name: str, now: float, *, days: float = AUTHORITY_LIFE_DAYS) -> Issued:
-    """Return a new self-signed authority, valid for ``days`` from ``now`` on. Raises ConfigurationError for a bad name."""
+    """Create a self-signed CA that is valid for ``days`` from ``now``. Raises ConfigurationError for an invalid name."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(name)
     usage = _key_usage(signs_certificates=True)
     builder = (
-        _builder(subject, subject, key, *_life(now, days))
+        _builder(subject, subject, key, *_validity(now, days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
@@ -62,7 +62,7 @@ def make_authority(name: str, now: float, *, days: float = AUTHORITY_LIFE_DAYS) 
 
 
 class Authority:
-    """An authority that makes certificates. Raises ConfigurationError if ``issued`` is damaged, mismatched or no authority."""
+    """A CA that issues certificates. Raises ConfigurationError if ``issued`` is corrupt, mismatched or not a CA."""
 
     def __init__(self, issued: Issued) -> None:
         try:
@@ -87,29 +87,29 @@ class Authority:
     def issue_node(
         self, identity: CertificateIdentity, now: float, *, hosts: Iterable[str] = LOCAL_HOSTS, days: float = CERTIFICATE_LIFE_DAYS
     ) -> Issued:
-        """Return the certificate of a node, for all its ports: as a server, and as a client of other nodes.
+        """Issue a node certificate for all its ports, valid both as a server and as a client of other nodes.
 
-        ``hosts`` are the names and addresses under which clients reach it. It is valid for ``days`` from ``now`` on (Unix seconds),
-        at most as long as the authority. Raises ConfigurationError for a bad host, or if the authority has expired.
+        ``hosts`` are the names and addresses that clients connect to. The certificate is valid for ``days`` from ``now`` (Unix
+        seconds), but no longer than the CA. Raises ConfigurationError for an invalid host or an expired CA.
         """
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(node_uri(identity)), *map(_host, hosts)]
         uses = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
         return self._issue(f"node {identity.node_id}", names, uses, now, days)
 
     def issue_client(self, name: str, now: float, *, days: float = CERTIFICATE_LIFE_DAYS) -> Issued:
-        """Return the certificate of a client: it is no server's, and names no node.
+        """Issue a client certificate, which is not valid for a server and names no node.
 
-        It is valid for ``days`` from ``now`` on (Unix seconds), at most as long as the authority. Raises ConfigurationError for a
-        bad name, or if the authority has expired.
+        It is valid for ``days`` from ``now`` (Unix seconds), but no longer than the CA. Raises ConfigurationError for an invalid
+        name or an expired CA.
         """
-        # Some verifiers take no certificate without an alternative name.
+        # Some verifiers reject a certificate without a subject alternative name.
         names: list[x509.GeneralName] = [x509.DirectoryName(_subject(name))]
         return self._issue(name, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now, days)
 
     def _issue(
         self, name: str, names: list[x509.GeneralName], uses: Iterable[x509.ObjectIdentifier], now: float, days: float
     ) -> Issued:
-        start, end = _life(now, days)
+        start, end = _validity(now, days)
         end = min(end, self._certificate.not_valid_after_utc)
         if end.timestamp() <= now:
             raise ConfigurationError(f"the authority's certificate ended at {end:%Y-%m-%d}; make a new authority")
@@ -142,9 +142,9 @@ def _host(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _life(now: float, days: float) -> tuple[datetime, datetime]:
+def _validity(now: float, days: float) -> tuple[datetime, datetime]:
     moment = datetime.fromtimestamp(int(now), UTC)
-    # Somebody's clock is behind.
+    # Backdated for machines whose clocks are slow.
     return moment - timedelta(seconds=CERTIFICATE_BACKDATE_SECONDS), moment + timedelta(days=days)
 
 

@@ -1,4 +1,4 @@
-"""The file that a node's keys are in: read strictly, read again when it changes, replaced whole."""
+"""A node's key file: strict reading, reloading on change and atomic replacement."""
 
 from __future__ import annotations
 
@@ -18,16 +18,15 @@ from hypercache.limits import CREDENTIALS_CHECK_SECONDS, CREDENTIALS_FILE_MAX_BY
 from hypercache.net.auth.credentials import Keyring, NodeCredential, key_line, parse_keys
 
 _log = Logger()
-_OF_OTHERS: Final = stat.S_IROTH | stat.S_IWOTH
-_OF_GROUP: Final = stat.S_IRGRP | stat.S_IWGRP
+_WORLD_ACCESS: Final = stat.S_IROTH | stat.S_IWOTH
+_GROUP_ACCESS: Final = stat.S_IRGRP | stat.S_IWGRP
 
 
 class KeyFile:
-    """The keys of a node, as the file has them now.
+    """A node's keys, reloaded when the file changes, so that keys rotate without a restart.
 
-    While the node runs, a broken or missing file leaves the keys as they were; the log says so once for each change of the file. So
-    keys rotate without a restart, and a typing error cuts nobody off. Raises ConfigurationError if the file is unusable at the
-    start.
+    If the file becomes invalid or disappears while the node runs, the previous keys stay in use, so a typo disconnects no peer. The
+    error is logged once per change of the file. Raises ConfigurationError if the file is unusable at start-up.
     """
 
     def __init__(self, path: Path, wall: Callable[[], float]) -> None:
@@ -39,9 +38,9 @@ class KeyFile:
         self._keys = self._read()
 
     def current(self) -> Keyring:
-        """Return the keys; the file is looked at once a second at most."""
+        """Return the keys. The file is checked at most once per second."""
         now = self._wall()
-        # The clock may also have been set back.
+        # The lower limit handles a clock that was set back.
         if not 0 <= now - self._checked < CREDENTIALS_CHECK_SECONDS:
             self._checked = now
             state = _state(self.path)
@@ -53,7 +52,7 @@ class KeyFile:
         try:
             self._keys = self._read()
         except ConfigurationError as error:
-            # It is tried again at each look: the fault may be this process's, which may open no file just now.
+            # Retry at each check, because the error may be transient, such as a lack of file descriptors.
             if self._reported != (state, str(error)):
                 self._reported = state, str(error)
                 _log.error("the keys stay as they were: {reason}", reason=str(error))
@@ -63,43 +62,43 @@ class KeyFile:
 
     def _read(self) -> Keyring:
         keys, mode = read_keys(self.path)
-        if mode & _OF_GROUP:
+        if mode & _GROUP_ACCESS:
             _log.warn("{path} can be used by its group; unless that is wanted: chmod 600 {path}", path=self.path)
         return keys
 
 
 def _state(path: Path) -> object:
-    """Return what differs when the file is another one, or has been written to, or its permissions have changed."""
+    """Return a value that changes if the file is replaced or written to, or its permissions change."""
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError as error:
         return error.errno
-    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def read_keys(path: Path) -> tuple[Keyring, int]:
-    """Return a file's keys and its mode. Raises ConfigurationError if it holds none, or anybody may read or write it."""
-    data, found = _contents(path)
+    """Return a file's keys and mode. Raises ConfigurationError if it has no keys or is world-readable or world-writable."""
+    data, status = _contents(path)
     keys = parse_keys(data, str(path))
     if not len(keys):
         raise ConfigurationError(f"{path} holds no key; make one with: hypercache keygen {path}")
-    return keys, found.st_mode
+    return keys, status.st_mode
 
 
 def held_keys(path: Path) -> Keyring:
-    """Return the keys of a file that may have none, or be missing, yet. Raises ConfigurationError as `read_keys` does."""
+    """Like `read_keys`, but return only the keys, and allow the file to be empty or missing."""
     return parse_keys(_contents(path)[0], str(path)) if path.exists() else Keyring(())
 
 
 def _contents(path: Path) -> tuple[bytes, os.stat_result]:
     try:
-        # A pipe in the file's place must not stop the node.
+        # O_NONBLOCK: a FIFO at this path must not block the node.
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
         try:
-            found = os.fstat(descriptor)
-            if not stat.S_ISREG(found.st_mode):
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode):
                 raise ConfigurationError(f"{path} is no file")
-            if found.st_mode & _OF_OTHERS:
+            if status.st_mode & _WORLD_ACCESS:
                 raise ConfigurationError(f"{path} can be used by anybody on this machine; keep the keys secret: chmod 600 {path}")
             with open(descriptor, "rb", closefd=False) as file:
                 data = file.read(CREDENTIALS_FILE_MAX_BYTES + 1)
@@ -111,53 +110,53 @@ def _contents(path: Path) -> tuple[bytes, os.stat_result]:
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from None
     if len(data) > CREDENTIALS_FILE_MAX_BYTES:
-        longest = CREDENTIALS_FILE_MAX_BYTES // MIB
-        raise ConfigurationError(f"{path} is longer than {longest} MiB; take out keys that are not valid any more")
-    return data, found
+        limit_mib = CREDENTIALS_FILE_MAX_BYTES // MIB
+        raise ConfigurationError(f"{path} is longer than {limit_mib} MiB; take out keys that are not valid any more")
+    return data, status
 
 
 def add_key(path: Path, credential: NodeCredential) -> Keyring:
-    """Append a key to a file; make the file, for its owner alone, and its folder if they are missing.
+    """Append a key to a file. A missing file is created, accessible only to its owner, along with its directory.
 
-    The file is replaced as a whole, so that a node reads either the old or the new one. Its other content, owner and permissions
-    stay. Returns all keys. Raises ConfigurationError if the file is broken or full, has a key of that id, or cannot be written.
+    The file is replaced atomically, and keeps its other content, owner and permissions. Returns all keys. Raises ConfigurationError
+    if the file is invalid or full, already has a key with that id, or cannot be written.
     """
     try:
-        # The file that a symbolic link names is replaced, not the link.
+        # Replace the target of a symbolic link, not the link.
         path = path.resolve()
-        old, found = _contents(path) if path.exists() else (b"", None)
+        old, status = _contents(path) if path.exists() else (b"", None)
         old = in_utf8(old, str(path))
         end = b"\n" if old and not old.endswith(b"\n") else b""
         data = old + end + key_line(credential)
         keys = parse_keys(data, str(path))
         path.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(path, data, found)
+        replace_file(path, data, status)
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from None
     return keys
 
 
-def replace_file(path: Path, data: bytes, found: os.stat_result | None) -> None:
-    """Replace a file as a whole, with the same owner and permissions.
+def replace_file(path: Path, data: bytes, status: os.stat_result | None) -> None:
+    """Replace a file atomically, keeping its owner and permissions.
 
-    ``path`` must not be a symbolic link. ``found`` describes the old file; if it is None, the new one is for its owner alone.
+    ``path`` must not be a symbolic link. ``status`` describes the old file; if it is None, only the owner can access the new file.
     Raises OSError if it cannot be written.
     """
     descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    beside = Path(name)
+    temporary = Path(name)
     try:
         with open(descriptor, "wb") as file:  # noqa: PTH123 - opened by descriptor
-            if found is not None:
-                if (found.st_uid, found.st_gid) != (os.getuid(), os.getgid()):
-                    os.fchown(descriptor, found.st_uid, found.st_gid)
-                os.fchmod(descriptor, stat.S_IMODE(found.st_mode))
+            if status is not None:
+                if (status.st_uid, status.st_gid) != (os.getuid(), os.getgid()):
+                    os.fchown(descriptor, status.st_uid, status.st_gid)
+                os.fchmod(descriptor, stat.S_IMODE(status.st_mode))
             file.write(data)
             file.flush()
             os.fsync(descriptor)
-        beside.replace(path)
+        temporary.replace(path)
     except OSError:
         with contextlib.suppress(FileNotFoundError):
-            beside.unlink()
+            temporary.unlink()
         raise
     directory = os.open(path.parent, os.O_RDONLY)
     try:

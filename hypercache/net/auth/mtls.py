@@ -1,4 +1,4 @@
-"""Provider ``mtls``: a peer is the node that its certificate names; TLS has had it prove that the certificate is its own."""
+"""Auth provider ``mtls``: a peer is the node named by its certificate, whose private key TLS has verified."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 class MutualTLSProvider(NoAuthProvider):
-    """Lets in nodes with a certificate of their own, signed by the CA of the cluster port.
+    """Accepts nodes that have their own certificate, signed by the cluster port's CA.
 
-    With a ``cluster_id`` of 0, a node that joins accepts the cluster of any peer whose certificate the CA has signed.
+    If ``cluster_id`` is 0, a joining node accepts the cluster of any peer whose certificate the CA has signed.
     """
 
     name = "mtls"

@@ -1,4 +1,4 @@
-"""Provider ``none``: peers are who they say, unless their certificate says otherwise."""
+"""Auth provider ``none``: a peer's claimed identity is trusted, unless its certificate contradicts it."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 
 @implementer(IAuthentication)
 class Unproven:
-    """A link without proofs, keys and an end."""
+    """Authentication result without proofs, session keys or expiry."""
 
     proof = b""
     keys = None
     expires = inf
 
     def verify(self, proof: bytes) -> bool:
-        """Take no proof for right: none is exchanged."""
+        """Reject any proof, because none is expected."""
         return False
 
 
 @implementer(IAuthProvider)
 class NoAuthProvider:
-    """Lets in whoever reaches the port."""
+    """Accepts any peer that can connect."""
 
     name = "none"
     required = False
@@ -40,11 +40,11 @@ class NoAuthProvider:
         self._cluster_id = cluster_id
 
     def key_id(self) -> str:
-        """Return no key's id."""
+        """Return an empty key id."""
         return ""
 
     def authenticate(self, handshake: Handshake) -> Unproven:
-        """Accept the peer. Raises AuthenticationError where its certificate names another node or cluster."""
+        """Accept the peer. Raises AuthenticationError if its certificate names another node or cluster."""
         refusal = mismatch(handshake, self._cluster_id)
         if refusal is not None:
             raise AuthenticationError(refusal)

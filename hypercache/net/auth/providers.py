@@ -1,4 +1,4 @@
-"""The built-in providers by their names in the configuration, and how one is chosen."""
+"""Factories of the built-in auth providers, and provider lookup by configured name."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class ProviderFactory(Protocol):
 
 @implementer(IAuthProviderFactory)
 class NoAuthFactory:
-    """Makes provider ``none``."""
+    """Creates the provider ``none``."""
 
     name = "none"
 
@@ -45,7 +45,7 @@ class NoAuthFactory:
 
 @implementer(IAuthProviderFactory)
 class SharedKeyFactory:
-    """Makes provider ``hmac``."""
+    """Creates the provider ``hmac``."""
 
     name = "hmac"
 
@@ -58,7 +58,7 @@ class SharedKeyFactory:
         )
 
     def check(self, settings: Settings) -> None:
-        """Look whether a provider can be made. Raises ConfigurationError where it cannot; the text says what to do."""
+        """Validate the settings and the key file. Raises ConfigurationError, with a message that says how to fix them."""
         path = self._key_file(settings)
         try:
             read_keys(path)
@@ -75,7 +75,7 @@ class SharedKeyFactory:
 
 @implementer(IAuthProviderFactory)
 class MutualTLSFactory:
-    """Makes provider ``mtls``."""
+    """Creates the provider ``mtls``."""
 
     name = "mtls"
 
@@ -85,7 +85,7 @@ class MutualTLSFactory:
         return MutualTLSProvider(settings.cluster.id)
 
     def check(self, settings: Settings) -> None:
-        """Raise ConfigurationError if peers could not show a certificate, or nobody would vouch for it."""
+        """Raise ConfigurationError unless the TLS settings request peer certificates and name a CA to verify them."""
         tls = settings.cluster_tls
         if not (tls.certificate and tls.key and tls.ca):
             raise ConfigurationError(
@@ -106,7 +106,7 @@ def provider_named(settings: Settings, node_id: int, wall: Callable[[], float], 
 
 
 def check_provider(settings: Settings, factories: Iterable[ProviderFactory] = ()) -> None:
-    """Raise ConfigurationError where `provider_named` would; a provider of a plug-in judges the settings itself when it is made."""
+    """Raise ConfigurationError if `provider_named` would. A plug-in's provider validates its settings only when created."""
     factory = _factory_named(settings, factories)
     if isinstance(factory, SharedKeyFactory | MutualTLSFactory):
         factory.check(settings)

@@ -1,4 +1,4 @@
-"""A file of users in Redis' format (its ``aclfile``): a line each, ``user NAME RULE …``."""
+"""Users file in the format of Redis' ``aclfile``: one ``user NAME RULE …`` per line."""
 
 from __future__ import annotations
 
@@ -20,36 +20,36 @@ _EXAMPLE: Final = "user billing on >secret ~invoice:* +@read"
 
 
 class UsersFile:
-    """Such a file. Empty lines, and those that begin with ``#``, say nothing."""
+    """An ACL file. Empty lines and lines that start with ``#`` are ignored."""
 
     def __init__(self, path: str) -> None:
         self._path = path
 
     def read(self, catalogue: Catalogue | None) -> dict[str, User]:
-        """Return the users by name; without a catalogue, command names are not checked.
+        """Return the users by name. Without a catalogue, command names are not checked.
 
-        Raises a ConfigurationError that lists all faults of the file, and what to do.
+        Raises a ConfigurationError that lists all errors in the file and how to fix them.
         """
         users: dict[str, User] = {}
-        faults = []
+        problems = []
         for number, line in enumerate(read_text(self._path, "the file of users").splitlines(), 1):
             words = line.split()
             if not words or words[0].startswith("#"):
                 continue
-            fault = ""
+            problem = ""
             if words[0].lower() != "user" or len(words) < 2:
-                fault = f"a line begins with the word user and a name, as in: {_EXAMPLE}"
+                problem = f"a line begins with the word user and a name, as in: {_EXAMPLE}"
             elif words[1] in users:
-                fault = f"user {words[1]!r} is there twice; put all of its rules into one line"
+                problem = f"user {words[1]!r} is there twice; put all of its rules into one line"
             else:
                 try:
                     users[words[1]] = changed(User(), [word.encode() for word in words[2:]], catalogue)
                 except CommandError as refusal:
-                    fault = _explained(refusal.line, catalogue)
-            if fault:
-                faults.append(f"{self._path}:{number}: {fault}")
-        if faults:
-            raise ConfigurationError("; ".join(faults))
+                    problem = _explained(refusal.line, catalogue)
+            if problem:
+                problems.append(f"{self._path}:{number}: {problem}")
+        if problems:
+            raise ConfigurationError("; ".join(problems))
         return users
 
     def requires_login(self) -> bool:
@@ -58,7 +58,7 @@ class UsersFile:
         return default is not None and not (default.enabled and default.nopass)
 
     def write(self, lines: Iterable[bytes]) -> None:
-        """Have the file hold these lines, and no others. Raises ConfigurationError where it cannot be written."""
+        """Replace the file's contents with these lines. Raises ConfigurationError if it cannot be written."""
         path = Path(self._path).resolve()
         try:
             replace_file(path, b"".join(line + b"\n" for line in lines), path.stat() if path.exists() else None)
@@ -67,7 +67,7 @@ class UsersFile:
 
 
 def _explained(refusal: str, catalogue: Catalogue | None) -> str:
-    """Return what is wrong with a rule, and what may be meant; a password is not shown."""
+    """Describe a rule's error, with a spelling suggestion. Passwords are never included."""
     rule, _, reason = refusal.removeprefix("ERR ").removeprefix("Error in ACL SETUSER modifier '").rpartition("': ")
     if not rule or rule[0] in "<>#!":
         return reason

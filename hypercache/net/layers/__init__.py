@@ -1,1 +1,1 @@
-"""Frame layers: what happens to a frame between a message and the socket; each is a plug-in."""
+"""Frame layers: pluggable transformations of frames between messages and the socket."""

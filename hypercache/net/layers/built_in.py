@@ -1,4 +1,4 @@
-"""The layers that HyperCache brings."""
+"""The built-in frame layers: signing, compression and rate limiting."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 
 def built_in_layers(settings: Settings, *, schema: Schema, count_limited: Callable[[int], None]) -> list[Any]:
-    """Return the factories of the layers that the settings ask for, the lowest first. Signing is always included.
+    """Return the factories of the configured layers, lowest first. Signing is always included.
 
-    ``schema`` includes plug-ins' messages. ``count_limited`` gets the number of frames that the rate limit has delayed or refused.
-    Raises ConfigurationError, naming the entry, for a bad rate or cost.
+    ``schema`` includes plug-in messages. ``count_limited`` is called with the number of frames that the rate limit delayed or
+    rejected. Raises ConfigurationError, naming the entry, for an invalid rate or cost.
     """
     layers: list[Any] = [SigningFactory()]
     compression, rate = settings.compression, settings.rate

@@ -1,4 +1,4 @@
-"""Compressed bodies: smaller frames where both sides know how (wire-protocol.md, section 3)."""
+"""Compression layer for message bodies, used if both sides support it (wire-protocol.md, section 3)."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ _FIXED_BYTES: Final = tuple(
     1 + 4 * bool(flags & CORRELATED) + 2 * bool(flags & STREAM) + 16 * bool(flags & STAMPED) + _TRACE_BYTES * bool(flags & TRACED)
     for flags in range(256)
 )
-"""By the flags: how long the extension is up to the compression's field, hops left out."""
+"""Indexed by the flags byte: the extension's length up to the compression field, excluding trace hops."""
 
 
 @implementer(IFrameLayerFactory)
 class CompressionFactory:
-    """Makes the compression layer of each link whose sides both have one.
+    """Creates the compression layer for each link on which both sides support it.
 
-    All links share the contexts: bodies do not depend on each other, and a context takes half a megabyte. ``codec`` is for sending;
-    any codec is accepted.
+    All links share the codec contexts, because bodies are compressed independently and a context takes 0.5 MB. ``codec`` is used
+    for sending; any codec is accepted on receipt.
     """
 
     name = "compression"
@@ -56,7 +56,7 @@ class CompressionFactory:
         self._inflater = Inflater()
 
     def layer(self, link: LinkView) -> CompressionLayer | None:
-        """Return the layer of a link; None where not both sides have compression."""
+        """Return the layer for a link; None unless both sides support compression."""
         if not link.extended or not link.capabilities & Capability.COMPRESSION:
             return None
         return CompressionLayer(
@@ -69,107 +69,109 @@ class CompressionFactory:
 
 
 class CompressionLayer(FrameLayer):
-    """Compresses the long bodies that are sent, and inflates what comes compressed: above it no body is."""
+    """Compresses large outgoing bodies and decompresses incoming ones. Higher layers never see a compressed body."""
 
     def __init__(self, deflater: Deflater, inflater: Inflater, *, limits: tuple[int, ...], threshold: int, ratio_max: int) -> None:
         self._deflater = deflater
         self._inflater = inflater
-        self._limits = limits  # the longest body of each type, in bytes
-        self._threshold = threshold  # bodies up to this length stay as they are, in bytes
-        self._ratio_max = ratio_max  # a body that would inflate to more than so many times its size is refused, and never sent
+        self._limits = limits  # maximum body size per type, in bytes
+        self._threshold = threshold  # bodies up to this size in bytes are not compressed
+        self._ratio_max = ratio_max  # maximum compression ratio; a body above it is rejected, and is sent uncompressed
 
     def send(self, frames: list[Frame]) -> None:
-        """Compress where it pays, and hand down."""
+        """Compress the frames that shrink, and pass all frames down."""
         threshold = self._threshold
         result = frames
-        for place, (message_type, payload) in enumerate(frames):
+        for index, (message_type, payload) in enumerate(frames):
             if len(payload) > threshold:
                 smaller = self._compressed(payload)
                 if smaller is not None:
                     if result is frames:
                         result = frames.copy()
-                    result[place] = (message_type, smaller)
+                    result[index] = (message_type, smaller)
         self.below.send(result)
 
     def receive(self, frames: list[Any]) -> None:
-        """Inflate frames and hand them up, a part at a time to bound memory.
+        """Decompress frames and pass them up, in batches to limit memory use.
 
-        Raises MalformedMessageError for a badly compressed or too large body, after handing up the frames before it.
+        Raises MalformedMessageError for a corrupt or oversized body, after passing up the frames before it.
         """
         result = frames
         start = inflated = 0
-        for place, frame in enumerate(frames):
+        for index, frame in enumerate(frames):
             if frame.__class__ is not tuple or not frame[1] or not frame[1][0] & COMPRESSED:
                 continue
             message_type, payload = frame
             try:
                 payload = self._inflated(message_type, payload)
             except MalformedMessageError:
-                if place > start:
-                    self.above.receive(result[start:place])
+                if index > start:
+                    self.above.receive(result[start:index])
                 raise
             if result is frames:
                 result = frames.copy()
-            result[place] = (message_type, payload)
+            result[index] = (message_type, payload)
             inflated += len(payload)
             if inflated >= INFLATED_BATCH_BYTES:
-                ready = result[start : place + 1]
-                # Not kept here any longer.
-                result[start : place + 1] = [None] * len(ready)
-                start, inflated = place + 1, 0
+                ready = result[start : index + 1]
+                # Drop the references, so that the batch can be freed.
+                result[start : index + 1] = [None] * len(ready)
+                start, inflated = index + 1, 0
                 self.above.receive(ready)
         if start < len(result):
             self.above.receive(result[start:] if start else result)
 
     def _compressed(self, payload: bytes) -> bytes | None:
-        """Return a payload with its body compressed; None where that is short, or does not shrink."""
+        """Return the payload with a compressed body; None if the body is small or does not shrink."""
         flags = payload[0]
         if flags & COMPRESSED:
             return None
-        field_at, body_at = _places(payload)
-        size = len(payload) - body_at
+        field_offset, body_offset = _places(payload)
+        size = len(payload) - body_offset
         if size <= self._threshold:
             return None
-        whole = memoryview(payload)
-        body = self._deflater.deflate(whole[body_at:])
+        view = memoryview(payload)
+        body = self._deflater.deflate(view[body_offset:])
         if len(body) + _FIELD.size >= size or size > self._ratio_max * len(body):
             return None
-        return b"".join((_MARKED[flags], whole[1:field_at], _FIELD.pack(self._deflater.codec, size), whole[field_at:body_at], body))
+        return b"".join(
+            (_MARKED[flags], view[1:field_offset], _FIELD.pack(self._deflater.codec, size), view[field_offset:body_offset], body)
+        )
 
     def _inflated(self, message_type: int, payload: bytes) -> bytes:
-        """Return a payload with its body inflated. Raises MalformedMessageError where that cannot be, or must not."""
+        """Return the payload with a decompressed body. Raises MalformedMessageError if it is corrupt or exceeds a limit."""
         flags = payload[0]
         if flags & SIGNED:
             raise MalformedMessageError("a signed frame on a link that has no keys")
-        field_at, body_at = _places(payload)
-        number, raw_length = _FIELD.unpack_from(payload, field_at)
+        field_offset, body_offset = _places(payload)
+        number, raw_length = _FIELD.unpack_from(payload, field_offset)
         if number not in Codec.__members__.values():
             raise MalformedMessageError(f"unknown compression codec {number}")
         limit = self._limits[message_type]
         if raw_length > limit:
             raise MalformedMessageError(f"a body that inflates to {raw_length} bytes exceeds the limit of {limit}")
-        size = len(payload) - body_at
+        size = len(payload) - body_offset
         if raw_length > self._ratio_max * size:
             raise MalformedMessageError(
                 f"a body of {size} bytes that inflates to {raw_length} exceeds the ratio of {self._ratio_max}"
             )
-        whole = memoryview(payload)
-        body = self._inflater.inflate(Codec(number), whole[body_at:], raw_length)
-        return b"".join((_CLEARED[flags], whole[1:field_at], whole[field_at + _FIELD.size : body_at], body))
+        view = memoryview(payload)
+        body = self._inflater.inflate(Codec(number), view[body_offset:], raw_length)
+        return b"".join((_CLEARED[flags], view[1:field_offset], view[field_offset + _FIELD.size : body_offset], body))
 
 
 def _places(payload: bytes) -> tuple[int, int]:
-    """Return the offsets of the compression field and of the body. Raises MalformedMessageError if the extension is cut off."""
+    """Return the offsets of the compression field and the body. Raises MalformedMessageError for a truncated extension."""
     flags = payload[0]
-    field_at = _FIXED_BYTES[flags]
-    if flags & TRACED and field_at <= len(payload):
-        field_at += _HOP_BYTES * payload[field_at - 1]
-    body_at = field_at
+    field_offset = _FIXED_BYTES[flags]
+    if flags & TRACED and field_offset <= len(payload):
+        field_offset += _HOP_BYTES * payload[field_offset - 1]
+    body_offset = field_offset
     if flags & COMPRESSED:
-        body_at += _FIELD.size
+        body_offset += _FIELD.size
     if flags & MORE:
-        size, body_at = decode_leb128(payload, body_at)
-        body_at += size
-    if body_at > len(payload):
+        size, body_offset = decode_leb128(payload, body_offset)
+        body_offset += size
+    if body_offset > len(payload):
         raise MalformedMessageError("the extension is cut off")
-    return field_at, body_at
+    return field_offset, body_offset

@@ -1,4 +1,4 @@
-"""What a frame costs its sender where links are limited."""
+"""Token costs of message types, for the rate limit."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _DEFAULT_COST: Final = 3
 _VOTE_COST: Final = 5
-_SEED_COSTS: Final = {
+_BUILT_IN_COSTS: Final = {
     Heartbeat.TYPE: 1,
     VoteRequest.TYPE: _VOTE_COST,
     VoteResponse.TYPE: _VOTE_COST,
@@ -44,23 +44,23 @@ _SEED_COSTS: Final = {
 }
 
 _RAFT: Final = range(0x10, 0x1D)
-_FREE_IN_PLACE: Final = frozenset(each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Goodbye, StreamReset))
-_FREE_AHEAD: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, GenericError))
+_FREE_IN_ORDER: Final = frozenset(each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Goodbye, StreamReset))
+_FREE_OVERTAKING: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, GenericError))
 _ENTRY: Final = re.compile(r"(0[xX][0-9a-fA-F]{1,2}|[A-Za-z]\w*)=([0-9]{1,9})")
 
 
 class Costs(msgspec.Struct, frozen=True):
-    """The costs of one kind of peer."""
+    """The costs for one kind of peer."""
 
-    tokens: tuple[int, ...]  # what a frame costs that is no answer, by its type; 0 for nothing
-    overtaking: frozenset[int]  # types that go ahead of frames that wait
+    tokens: tuple[int, ...]  # cost of a frame that is not a response, indexed by type; 0 is free
+    overtaking: frozenset[int]  # types that may overtake delayed frames
 
 
 class CostTable(msgspec.Struct, frozen=True):
-    """The costs of all kinds of peer.
+    """The costs for each kind of peer.
 
-    A base peer's answers are told by their type, those of an extended one by the flag REPLY. Raft is free for members, and only for
-    them: a stranger's is refused later, and to refuse it is work.
+    A base peer's responses are recognised by their type, an extended peer's by the REPLY flag. Raft messages are free only for
+    members: those of non-members are rejected later, which also takes work.
     """
 
     member: Costs
@@ -70,35 +70,35 @@ class CostTable(msgspec.Struct, frozen=True):
 
 
 def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
-    """Return the default costs with the operator's changes.
+    """Return the default costs with the operator's overrides.
 
-    Each entry is ``Name=cost`` or ``0x80=cost``. Default costs are capped at ``burst``, the most tokens that a link can save.
-    Raises ConfigurationError for an entry that is malformed, unknown, repeated or above that.
+    Each entry is ``Name=cost`` or ``0x80=cost``. Default costs are capped at ``burst``, the bucket's capacity. Raises
+    ConfigurationError for an entry that is malformed, unknown, repeated or above ``burst``.
     """
-    tokens = [min(_SEED_COSTS.get(message_type, _DEFAULT_COST), burst) for message_type in range(256)]
+    tokens = [min(_BUILT_IN_COSTS.get(message_type, _DEFAULT_COST), burst) for message_type in range(256)]
     given: dict[int, str] = {}
     for entry in entries:
         message_type, cost = _parsed(entry, schema)
         if message_type in given:
             raise ConfigurationError(f"rate.costs: {entry!r} gives the type a cost that {given[message_type]!r} has given already")
-        if message_type in _FREE_IN_PLACE or message_type in _FREE_AHEAD:
+        if message_type in _FREE_IN_ORDER or message_type in _FREE_OVERTAKING:
             raise ConfigurationError(f"rate.costs: {entry!r}: this type is for the link itself, and always free")
         if cost > burst:
             raise ConfigurationError(f"rate.costs: {entry!r}: more than rate.burst = {burst} can never be paid")
         given[message_type] = entry
         tokens[message_type] = cost
-    answers = frozenset(cls.ANSWER for cls in schema if cls.ANSWER >= 0) - _FREE_IN_PLACE
+    responses = frozenset(cls.ANSWER for cls in schema if cls.ANSWER >= 0) - _FREE_IN_ORDER
     raft = frozenset(_RAFT)
 
     def costs(overtaking: frozenset[int]) -> Costs:
-        free = overtaking | _FREE_IN_PLACE
+        free = overtaking | _FREE_IN_ORDER
         return Costs(tuple(0 if each in free else cost for each, cost in enumerate(tokens)), overtaking)
 
     return CostTable(
-        member=costs(_FREE_AHEAD | raft),
-        stranger=costs(_FREE_AHEAD),
-        base_member=costs(_FREE_AHEAD | answers | raft),
-        base_stranger=costs(_FREE_AHEAD | answers),
+        member=costs(_FREE_OVERTAKING | raft),
+        stranger=costs(_FREE_OVERTAKING),
+        base_member=costs(_FREE_OVERTAKING | responses | raft),
+        base_stranger=costs(_FREE_OVERTAKING | responses),
     )
 
 

@@ -1,4 +1,4 @@
-"""The frame layers of one link, between its messages and its socket."""
+"""Connects a link to its stack of frame layers."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ if TYPE_CHECKING:
 
 
 class Layering:
-    """The layers of one link; none until it is established, and none where no layer is for it."""
+    """The frame layer pipeline of one link. It is empty until the link is established, or if no layer applies."""
 
     __slots__ = ("_collected", "_link", "_stack")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._stack: Stack | None = None
-        # What has come out at the bottom while frames are encoded.
+        # Collects the output of the lowest layer during `_encode`.
         self._collected: list[Any] | None = None
 
     def build(self, version: int, keys: tuple[bytes, bytes] | None, max_frame: int) -> None:
-        """Put those layers between that the link is to have.
+        """Build the stack from the layers that apply to the link.
 
         Args:
-            version: that of the frames.
-            keys: what signs and what verifies; None for unsigned frames.
-            max_frame: the longest payload that both sides accept, in bytes.
+            version: the link's frame version.
+            keys: the signing key and the verification key; None for unsigned frames.
+            max_frame: the largest payload that both sides accept, in bytes.
 
         Raises:
-            AuthenticationError: a layer that must be there cannot be.
+            AuthenticationError: a mandatory layer is unavailable.
         """
         link = self._link
         view = LinkView(
@@ -49,42 +49,42 @@ class Layering:
             fail=link.layers_failed,
         )
         layers = []
-        for each in link.factory.layers:
-            if each.capability & ~link.capabilities or not (link.extended or each.base_peers):
+        for layer_factory in link.factory.layers:
+            if layer_factory.capability & ~link.capabilities or not (link.extended or layer_factory.base_peers):
                 continue
-            layer = each.layer(view)
+            layer = layer_factory.layer(view)
             if layer is not None:
                 layers.append(layer)
         if keys is not None:
-            # Frames of the other version would pass by the layers, unsigned (wire-protocol.md, section 3).
+            # Frames of the other version would bypass the layers and their signature check (wire-protocol.md, section 3).
             link.decoder.only_version = version
         if layers:
-            self._stack = Stack(layers, write=self._out_at_bottom, handle=link.out_of_layers)
+            self._stack = Stack(layers, write=self._write_from_layers, handle=link.out_of_layers)
             link.decoder.raw_version = version
             if link.extended:
                 link.outgoing.encode = self._encode
 
     @property
     def is_there(self) -> bool:
-        """Whether there is a layer."""
+        """Whether the link has any layer."""
         return self._stack is not None
 
     def receive(self, frames: list[Frame]) -> None:
-        """Take the frames of a read, at the bottom.
+        """Pass the frames of one read to the lowest layer.
 
         Raises:
-            WireError: the link must close.
+            WireError: the link must be closed.
         """
         assert self._stack is not None
         self._stack.receive(frames)
 
     def close(self) -> None:
-        """The link is gone."""
+        """Close the layers, because the link is lost."""
         if self._stack is not None:
             self._stack.close()
 
     def _encode(self, frames: list[Any]) -> bytes:
-        """Return the bytes of frames that went down through the layers; those of the handshake went by."""
+        """Pass frames down through the layers and encode the result. Handshake frames bypass the layers."""
         assert self._stack is not None
         first = 0
         while first < len(frames) and frames[first].__class__ is bytes:
@@ -94,9 +94,9 @@ class Layering:
         collected, self._collected = self._collected, None
         return encode_frames(collected)
 
-    def _out_at_bottom(self, frames: list[Frame]) -> None:
+    def _write_from_layers(self, frames: list[Frame]) -> None:
         if self._collected is not None:
             self._collected += frames
         elif self._link.connected_now:
-            # A layer has held them back until now.
+            # Not inside `_encode`: a layer delayed these frames.
             self._link.outgoing.write_now(encode_frames(frames))

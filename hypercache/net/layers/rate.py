@@ -1,16 +1,19 @@
-"""A bound on how much a peer may ask for: a token bucket for each link.
+"""Rate limit layer: a token bucket per link for incoming frames.
 
-What a frame costs is in a table (`hypercache.net.layers.costs`). Some frames cost nothing:
+`hypercache.net.layers.costs` defines the cost of each frame. These frames are free:
 
-- answers, and errors: this side has asked for them;
-- what is for the link itself: the handshake, Goodbye, WindowUpdate, StreamReset, keep-alives;
-- Raft between members: a cluster that does not agree serves nobody.
+- responses and errors, because this side requested them;
+- link control: the handshake, Goodbye, WindowUpdate, StreamReset and keep-alives;
+- Raft messages between members, because the cluster cannot serve clients without consensus.
 
-Over the limit there are two policies. *pause*: frames that cannot be paid for wait, nothing more is read, and they go on, in
-order, at the moment when there are tokens for them. So nothing is lost, and TCP slows the peer down. What waits is what was read
-already. Of the frames behind it, Raft, answers, errors, WindowUpdate and keep-alives overtake, for they stand in no order to
-requests. Goodbye and StreamReset do stand in one: they are free, but keep their place, or the peer's last requests would be lost.
-*reject*: the frame is refused, and its sender is told when to try again.
+There are two policies for frames over the limit.
+
+*pause*: reading stops, and the frames already read wait in order until there are tokens. Nothing is lost, and TCP back pressure
+slows the peer down. Raft messages, responses, errors, WindowUpdate and keep-alives overtake the waiting frames, because they are
+not ordered relative to requests. Goodbye and StreamReset are free but keep their position, or the peer's last requests would be
+lost.
+
+*reject*: the frame is rejected with a retry-after delay.
 """
 
 from __future__ import annotations
@@ -48,10 +51,10 @@ _RETRY_AFTER_MAX_MS: Final = (1 << 32) - 1
 
 @implementer(IFrameLayerFactory)
 class RateFactory:
-    """Makes the rate limit of each link.
+    """Creates the rate limit layer for each link.
 
-    ``costs`` are entries as `cost_table` takes them. ``count`` gets the number of frames that were delayed or refused. Raises
-    ConfigurationError, naming the entry, for a bad rate or cost.
+    ``costs`` are entries for `cost_table`. ``count`` is called with the number of delayed or rejected frames. Raises
+    ConfigurationError, naming the entry, for an invalid rate or cost.
     """
 
     name = "rate"
@@ -76,31 +79,33 @@ class RateFactory:
         self._per_second = per_second
         self._burst = burst
         self._table = cost_table(costs, schema, burst)
-        self._make: type[PausingLayer | RejectingLayer] = PausingLayer if policy == PAUSE else RejectingLayer
+        self._layer_class: type[PausingLayer | RejectingLayer] = PausingLayer if policy == PAUSE else RejectingLayer
         self._count = count
 
     def layer(self, link: LinkView) -> PausingLayer | RejectingLayer:
-        """Return the layer of a link, with a full bucket."""
-        return self._make(link, TokenBucket(self._per_second, self._burst, link.clock.seconds()), self._table, self._count)
+        """Return the layer for a link, with a full bucket."""
+        return self._layer_class(link, TokenBucket(self._per_second, self._burst, link.clock.seconds()), self._table, self._count)
 
 
 class _RateLayer(FrameLayer):
-    """What both policies share: who can pay for a whole read goes on without another look."""
+    """Base of both policies. If the bucket covers a whole read, its frames pass without per-frame checks."""
 
     def __init__(self, link: LinkView, bucket: TokenBucket, table: CostTable, count: Callable[[int], None]) -> None:
         self._link = link
         self._bucket = bucket
         self._reply = REPLY if link.extended else 0
-        self._member, self._stranger = (table.member, table.stranger) if link.extended else (table.base_member, table.base_stranger)
+        self._member, self._non_member = (
+            (table.member, table.stranger) if link.extended else (table.base_member, table.base_stranger)
+        )
         self._count = count
 
     def receive(self, frames: list[Any]) -> None:
-        """Hand up what the peer can pay for."""
+        """Pass up the frames that are within the limit."""
         costs = self._costs()
         tokens, reply = costs.tokens, self._reply
         total = 0
         for frame in frames:
-            # What a layer below has refused is paid for by nobody.
+            # Frames that a lower layer rejected are free.
             if frame.__class__ is tuple:
                 payload = frame[1]
                 if not (reply and payload and payload[0] & reply):
@@ -112,21 +117,21 @@ class _RateLayer(FrameLayer):
             self._limit(frames, costs)
 
     def _costs(self) -> Costs:
-        return self._member if self._link.is_member() else self._stranger
+        return self._member if self._link.is_member() else self._non_member
 
     def _limit(self, frames: list[Any], costs: Costs) -> None:
-        """Take the frames of a read that cannot all be paid for."""
+        """Apply the policy to a read that costs more than the available tokens."""
         raise NotImplementedError
 
-    def _is_answer(self, frame: tuple[int, bytes]) -> bool:
+    def _is_response(self, frame: tuple[int, bytes]) -> bool:
         return bool(self._reply and frame[1] and frame[1][0] & self._reply)
 
     def _cost(self, frame: Any, costs: Costs) -> int:
-        return costs.tokens[frame[0]] if frame.__class__ is tuple and not self._is_answer(frame) else 0
+        return costs.tokens[frame[0]] if frame.__class__ is tuple and not self._is_response(frame) else 0
 
 
 class PausingLayer(_RateLayer):
-    """Has frames wait, and nothing more read, until they can be paid for."""
+    """Delays frames and pauses reading until there are enough tokens."""
 
     def __init__(self, link: LinkView, bucket: TokenBucket, table: CostTable, count: Callable[[int], None]) -> None:
         super().__init__(link, bucket, table, count)
@@ -135,7 +140,7 @@ class PausingLayer(_RateLayer):
         self._closed = False
 
     def receive(self, frames: list[Any]) -> None:
-        """Hand up what the peer can pay for; what was still read after the pause joins what waits."""
+        """Pass up the frames that are within the limit. Frames read during a pause join the queue."""
         if not self._waiting:
             super().receive(frames)
             return
@@ -144,7 +149,7 @@ class PausingLayer(_RateLayer):
             self.above.receive(ahead)
 
     def close(self) -> None:
-        """Forget what waits."""
+        """Drop the delayed frames and cancel the timer."""
         self._closed = True
         self._waiting.clear()
         if self._timer is not None:
@@ -162,11 +167,11 @@ class PausingLayer(_RateLayer):
             self.above.receive(ahead)
 
     def _queue(self, frames: list[Any], costs: Costs) -> list[Any]:
-        """Have frames wait; return those that overtake."""
+        """Queue frames, and return those that may overtake the queue."""
         ahead: list[Any] = []
         before = len(self._waiting)
         for frame in frames:
-            overtakes = frame.__class__ is tuple and (frame[0] in costs.overtaking or self._is_answer(frame))
+            overtakes = frame.__class__ is tuple and (frame[0] in costs.overtaking or self._is_response(frame))
             (ahead if overtakes else self._waiting).append(frame)
         self._count(len(self._waiting) - before)
         return ahead
@@ -174,10 +179,10 @@ class PausingLayer(_RateLayer):
     def _schedule(self, costs: Costs) -> None:
         if self._waiting and not self._closed:
             delay = self._bucket.wait(self._cost(self._waiting[0], costs)) / NANOSECONDS
-            self._timer = self._link.clock.callLater(delay, self._go_on)
+            self._timer = self._link.clock.callLater(delay, self._release)
 
-    def _go_on(self) -> None:
-        """Hand up what can be paid for by now."""
+    def _release(self) -> None:
+        """Pass up the queued frames for which there are now tokens."""
         self._timer = None
         costs, waiting = self._costs(), self._waiting
         self._bucket.refill(self._link.clock.seconds())
@@ -196,7 +201,7 @@ class PausingLayer(_RateLayer):
 
 
 class RejectingLayer(_RateLayer):
-    """Refuses frames that cannot be paid for."""
+    """Rejects frames for which there are not enough tokens."""
 
     def _limit(self, frames: list[Any], costs: Costs) -> None:
         bucket = self._bucket

@@ -1,4 +1,4 @@
-"""Signatures: no frame can be changed, forged, dropped, doubled or moved on the way (wire-protocol.md, section 3)."""
+"""HMAC signing layer: detects modified, forged, dropped, replayed or reordered frames (wire-protocol.md, section 3)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 ORDER: Final = 10
 
 _pack_signed: Final = struct.Struct(">QIBBI").pack
-"""What is signed before the payload: the sequence, and the header's magic, version, type and length."""
+"""The signed prefix before the payload: the sequence number, and the header's magic, version, type and length."""
 
 _MARKED: Final = tuple(bytes((flags | SIGNED,)) for flags in range(256))
 _CLEARED: Final = tuple(bytes((flags & ~SIGNED,)) for flags in range(256))
@@ -34,18 +34,18 @@ _CLEARED: Final = tuple(bytes((flags & ~SIGNED,)) for flags in range(256))
 _BODY: Final = slice(None, -SIGNATURE_BYTES)
 _SIGNATURE: Final = slice(-SIGNATURE_BYTES, None)
 _DIGEST: Final = slice(SIGNATURE_BYTES)
-"""Made once, they save a twentieth of the work on a received frame."""
+"""Prebuilt slices save 5% of the work per received frame."""
 
 _LARGE_BYTES: Final = 8192
-"""From here up it is faster to sign in pieces and to copy once than to join first (by a tenth at 64 KiB, a fifth at 1 MiB)."""
+"""Above this size, incremental hashing with one copy is faster than joining first: by 10% at 64 KiB, 20% at 1 MiB."""
 
 
 @implementer(IFrameLayerFactory)
 class SigningFactory:
-    """Makes the signing layer of each link whose authentication has made keys.
+    """Creates the signing layer for each link whose authentication produced session keys.
 
-    It asks for no capability: a layer that the peer lacks is left out of a stack, and signing must not be. It refuses the link
-    instead.
+    It declares no capability, because a layer that the peer lacks is silently omitted. If the peer cannot sign, the link is
+    rejected instead.
     """
 
     name = "signing"
@@ -54,7 +54,7 @@ class SigningFactory:
     base_peers = False
 
     def layer(self, link: LinkView) -> SigningLayer | None:
-        """Return a link's layer; None if there are no keys, or it has seals. Raises AuthenticationError if a side cannot sign."""
+        """Return the layer for a link; None without keys or with seals. Raises AuthenticationError if a side cannot sign."""
         if link.keys is None:
             return None
         if not link.capabilities & Capability.SIGNING:
@@ -63,26 +63,26 @@ class SigningFactory:
 
 
 class SigningLayer(FrameLayer):
-    """Signs each frame that is sent, and lets up only frames that the peer has signed, in the order in which it did.
+    """Signs outgoing frames, and passes up only frames that have the peer's signature and the expected sequence number.
 
-    The HMAC is cryptography's, keyed once and copied for each frame: that takes 0.7 µs for 100 bytes, copies of two hashlib objects
-    0.85, `hmac.digest` 1.8.
+    It uses the HMAC of the cryptography package, keyed once and copied per frame. For 100 bytes that takes 0.7 µs, compared with
+    0.85 µs for copying two hashlib objects and 1.8 µs for `hmac.digest`.
     """
 
     def __init__(self, signing_key: bytes, verifying_key: bytes) -> None:
-        self._fresh_out: Callable[[], HMAC] = HMAC(signing_key, SHA256()).copy
-        self._fresh_in: Callable[[], HMAC] = HMAC(verifying_key, SHA256()).copy
+        self._new_signer: Callable[[], HMAC] = HMAC(signing_key, SHA256()).copy
+        self._new_verifier: Callable[[], HMAC] = HMAC(verifying_key, SHA256()).copy
         self._sent = 0
         self._received = 0
         self._broken = False
 
     def send(self, frames: list[Frame]) -> None:
-        """Sign frames and hand them down."""
+        """Sign frames and pass them down."""
         signed: list[Frame] = []
-        add, fresh, sequence = signed.append, self._fresh_out, self._sent
+        add, new_hmac, sequence = signed.append, self._new_signer, self._sent
         for message_type, payload in frames:
             length = len(payload) + SIGNATURE_BYTES
-            state = fresh()
+            state = new_hmac()
             if length <= _LARGE_BYTES:
                 unsigned = _MARKED[payload[0]] + payload[1:]
                 state.update(_pack_signed(sequence, MAGIC_NUMBER, EXTENDED_VERSION, message_type, length) + unsigned)
@@ -97,20 +97,20 @@ class SigningLayer(FrameLayer):
         self.below.send(signed)
 
     def receive(self, frames: list[Any]) -> None:
-        """Hand up frames without their signatures.
+        """Verify frames and pass them up without their signatures.
 
-        Raises SignatureError for a missing or wrong signature, after handing up the frames before it. Nothing is handed up any more
-        then.
+        Raises SignatureError for a missing or wrong signature, after passing up the frames before it. All later frames are rejected
+        too.
         """
         if self._broken:
             raise SignatureError("a frame before did not verify")
         verified: list[Frame] = []
-        add, fresh, sequence, equal = verified.append, self._fresh_in, self._received, hmac.compare_digest
+        add, new_hmac, sequence, equal = verified.append, self._new_verifier, self._received, hmac.compare_digest
         for message_type, payload in frames:
             length = len(payload)
             if length <= SIGNATURE_BYTES or not payload[0] & SIGNED:
                 break
-            state = fresh()
+            state = new_hmac()
             if length <= _LARGE_BYTES:
                 unsigned = payload[_BODY]
                 state.update(_pack_signed(sequence, MAGIC_NUMBER, EXTENDED_VERSION, message_type, length) + unsigned)
@@ -118,12 +118,12 @@ class SigningLayer(FrameLayer):
                     break
                 add((message_type, _CLEARED[payload[0]] + unsigned[1:]))
             else:
-                whole = memoryview(payload)
+                view = memoryview(payload)
                 state.update(_pack_signed(sequence, MAGIC_NUMBER, EXTENDED_VERSION, message_type, length))
-                state.update(whole[_BODY])
-                if not equal(state.finalize()[_DIGEST], whole[_SIGNATURE]):
+                state.update(view[_BODY])
+                if not equal(state.finalize()[_DIGEST], view[_SIGNATURE]):
                     break
-                add((message_type, b"".join((_CLEARED[payload[0]], whole[1:-SIGNATURE_BYTES]))))
+                add((message_type, b"".join((_CLEARED[payload[0]], view[1:-SIGNATURE_BYTES]))))
             sequence += 1
         else:
             self._received = sequence

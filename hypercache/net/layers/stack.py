@@ -1,4 +1,4 @@
-"""The layers of one link, on top of each other: frames go down through all of them, and come up through all of them."""
+"""Stack of frame layers. Sent frames pass down through all layers, and received frames pass up."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ Frame = tuple[int, bytes]
 
 
 class RefusedFrame(msgspec.Struct, frozen=True):
-    """A received frame that a layer will not have handled; it goes up in the frame's place, and its sender is told.
+    """A received frame that a layer rejected. It is passed up instead of the frame, and the sender gets an error.
 
     Attributes:
-        frame: the frame.
+        frame: the rejected frame.
         code: the error code.
-        text: why.
-        retry_after_ms: when the sender may try again; 0 for no word on that.
+        text: the error message.
+        retry_after_ms: how long the sender should wait before retrying; 0 if unspecified.
     """
 
     frame: Frame
@@ -34,29 +34,29 @@ class RefusedFrame(msgspec.Struct, frozen=True):
     retry_after_ms: int = 0
 
 
-def _taken_for_a_member() -> bool:
+def _always_member() -> bool:
     return True
 
 
-def _raised(error: WireError) -> None:
+def _reraise(error: WireError) -> None:
     raise error
 
 
 class LinkView(msgspec.Struct, frozen=True):
-    """What layers may know of a link, and do to it.
+    """The view of a link that layers get: its properties and the actions that they may take.
 
     Attributes:
         dialled: whether this side opened the connection.
-        extended: Hello agreed on version 0x02.
-        node_id: the peer's; 0 while unknown.
-        capabilities: the bits of Hello that both sides have.
-        keys: None, or what signs and what verifies.
+        extended: the handshake negotiated version 0x02.
+        node_id: the peer's node id; 0 while unknown.
+        capabilities: the capability bits that both sides have.
+        keys: the signing key and the verification key, or None.
         max_frame: the largest payload that both sides accept, in bytes.
-        clock: the reactor: ``seconds()`` and ``callLater``.
-        pause: call it to have nothing read; it counts, so each call needs one of ``resume``.
-        resume: call it to have the link read on.
-        is_member: says whether the peer is a member of the cluster; that may change while the link lives.
-        fail: a layer that hands up frames later, in a call of the clock, hands it the WireError that may come of that.
+        clock: the reactor, for ``seconds()`` and ``callLater``.
+        pause: pauses reading. Calls nest: each needs a matching ``resume``.
+        resume: undoes one ``pause``.
+        is_member: returns whether the peer is a cluster member, which may change while the link is open.
+        fail: closes the link. A layer that passes frames up from a timer calls it with any resulting WireError.
     """
 
     dialled: bool
@@ -68,31 +68,31 @@ class LinkView(msgspec.Struct, frozen=True):
     clock: Any
     pause: Callable[[], None]
     resume: Callable[[], None]
-    is_member: Callable[[], bool] = _taken_for_a_member
-    fail: Callable[[WireError], None] = _raised
+    is_member: Callable[[], bool] = _always_member
+    fail: Callable[[WireError], None] = _reraise
 
 
 @implementer(IFrameLayer)
 class FrameLayer:
-    """A layer that changes nothing: what others build on."""
+    """Base class for layers. It passes frames through unchanged."""
 
     above: Any
     below: Any
 
     def send(self, frames: list[Frame]) -> None:
-        """Hand down what is sent."""
+        """Pass outgoing frames down."""
         self.below.send(frames)
 
     def receive(self, frames: list[Any]) -> None:
-        """Hand up what was received."""
+        """Pass incoming frames up."""
         self.above.receive(frames)
 
     def close(self) -> None:
-        """Have nothing to cancel."""
+        """Release resources when the link is lost. The base class has none."""
 
 
 class _End:
-    """The outer side of a stack: what arrives at it is the stack's result."""
+    """Terminates both ends of a stack and hands the frames to the link."""
 
     def __init__(self, send: Callable[[list[Frame]], None], receive: Callable[[list[Any]], None]) -> None:
         self.send = send
@@ -100,7 +100,7 @@ class _End:
 
 
 class Stack:
-    """The layers of one link. ``write`` takes the frames that come out at the bottom, ``handle`` those at the top."""
+    """The layers of one link. ``write`` receives the output of the lowest layer, ``handle`` that of the highest."""
 
     def __init__(self, layers: Iterable[Any], *, write: Callable[[list[Frame]], None], handle: Callable[[list[Any]], None]) -> None:
         end: Any = _End(write, handle)
@@ -113,14 +113,14 @@ class Stack:
             below = layer
         if self._layers:
             below.above = end
-        self.send: Callable[[list[Frame]], None] = below.send  # takes the frames of one write, at the top
-        # Takes the frames of one read, at the bottom.
+        self.send: Callable[[list[Frame]], None] = below.send  # entry point for one write, at the top
+        # Entry point for one read, at the bottom.
         self.receive: Callable[[list[Any]], None] = self._layers[0].receive if self._layers else handle
 
     def __len__(self) -> int:
         return len(self._layers)
 
     def close(self) -> None:
-        """The link is gone."""
+        """Close all layers, because the link is lost."""
         for layer in self._layers:
             layer.close()

@@ -1,4 +1,4 @@
-"""TLS over one connection: one record layer's worth of work a read and a write, and an end to handshakes that never finish."""
+"""TLS transport wrapper that batches records per read and per write, and limits unfinished handshakes."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _RECORD_BYTES: Final = 1 << 14
-# What TLS adds to a record at most (RFC 8446, 5.2; RFC 5246, 6.2.3).
+# Upper limit for the TLS overhead per record (RFC 8446, 5.2; RFC 5246, 6.2.3).
 _RECORD_OVERHEAD_BYTES: Final = 512
 
 
 class BasicTLSTransport(TLSMemoryBIOProtocol):
-    """One connection, between its socket and the protocol that speaks over it. It uses only Twisted's public interface.
+    """TLS between a socket and the wrapped protocol. It uses only Twisted's public interface.
 
-    A protocol that is an `IHandshakeListener` bounds its handshake itself and says itself why it failed. For all others both is
-    done here.
+    A wrapped protocol that provides `IHandshakeListener` times out its own handshake and logs its own failures. For all other
+    protocols this class does both.
     """
 
     factory: TLSFactory
     transport: Any
-    _untouched = True
+    _first_read = True
     _is_established = False
     _refusal: Failure | None = None
 
     def __init__(self, factory: TLSFactory, wrapped: Any, connect_wrapped: bool = True) -> None:
         super().__init__(factory, wrapped, connect_wrapped)
-        self._attended = IHandshakeListener.providedBy(wrapped)
+        self._self_managed = IHandshakeListener.providedBy(wrapped)
 
     @property
     def bufferSize(self) -> int:
-        """How much is read at once, in bytes."""
+        """The size of one socket read, in bytes."""
         size: int = self.transport.bufferSize
         return size
 
@@ -50,18 +50,18 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         self.transport.bufferSize = size
 
     def makeConnection(self, transport: Any) -> None:
-        """Begin to shake hands, with an end in sight."""
+        """Start the handshake and its timeout."""
         super().makeConnection(transport)
-        if not self._attended:
+        if not self._self_managed:
             self.factory.handshakes.begin(self)
 
     def dataReceived(self, data: bytes) -> None:
-        """Take what was read from the socket."""
+        """Decrypt received bytes. Reject the connection if its first bytes are not TLS."""
         if self._is_established:
             super().dataReceived(data)
             return
-        if self._untouched:
-            self._untouched = False
+        if self._first_read:
+            self._first_read = False
             plain = plain_text(data, dialled=self.factory.dialled)
             if plain is not None:
                 self.refuse(plain)
@@ -79,30 +79,30 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
         self.factory.handshakes.end(self)
 
     def refuse(self, text: str) -> None:
-        """End the connection at once, for a reason."""
+        """Abort the connection, with ``text`` as the reason."""
         self._refusal = Failure(TLSRefusedError(text))
         self.failVerification(self._refusal)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Say why, where TLS has to do with it."""
+        """Report the reason if TLS caused the loss."""
         factory = self.factory
         factory.handshakes.end(self)
-        if not self._attended:
+        if not self._self_managed:
             text = explain(self._cause(reason))
             if text is not None:
                 factory.report(self.getPeer(), text)
         super().connectionLost(reason)
 
     def _cause(self, reason: Failure) -> Failure:
-        """Return why the connection has ended, given why its socket has."""
+        """Return the TLS-level reason for the loss if there is one, otherwise the socket's."""
         return self._refusal or reason
 
 
 class TLSTransport(BasicTLSTransport):
-    """The same, optimized by overriding private methods of Twisted (`hypercache.net.reactor.twisted_internals` lists them).
+    """Faster variant that overrides private Twisted methods (listed in `hypercache.net.reactor.twisted_internals`).
 
-    What one read decrypts to reaches the protocol as one piece, however many records it was, and what the protocol writes at once
-    leaves at once: Twisted's own makes a read and a write of each record of 16 KiB, or waits for the next turn.
+    All records of one read reach the protocol in one `dataReceived` call, and each write is sent immediately. Twisted's class makes
+    one call per 16 KiB record, or waits for the next reactor iteration.
     """
 
     def _has_finished_handshake(self) -> bool:
@@ -111,7 +111,7 @@ class TLSTransport(BasicTLSTransport):
     def _on_established(self) -> None:
         super()._on_established()
         if not self._lostTLSConnection:
-            # A peer that has begun to send early waits for the end of the handshake.
+            # A peer that has started to send early is still waiting for the last handshake message.
             self._flushSendBIO()
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
@@ -124,14 +124,14 @@ class TLSTransport(BasicTLSTransport):
         return self._reason or reason
 
     def _flushReceiveBIO(self) -> None:
-        """Hand over everything that has come, as one piece."""
+        """Deliver all decrypted data in one `dataReceived` call."""
         connection = self.getHandle()
-        pieces = []
+        chunks = []
         ended = False
         end = None
         while not self._lostTLSConnection:
             try:
-                pieces.append(connection.recv(_RECORD_BYTES))
+                chunks.append(connection.recv(_RECORD_BYTES))
             except WantReadError:
                 break
             except ZeroReturnError:
@@ -142,20 +142,20 @@ class TLSTransport(BasicTLSTransport):
                 end = Failure()
                 break
         if end is not None:
-            # Before the rest: answers to it cannot leave any more, and to try would hide the reason.
+            # Record the failure before delivering the data: replies can no longer be sent, and trying would hide the cause.
             self._tlsShutdownFinished(end)
-        if pieces and not self._aborted:
-            self.wrappedProtocol.dataReceived(pieces[0] if len(pieces) == 1 else b"".join(pieces))
+        if chunks and not self._aborted:
+            self.wrappedProtocol.dataReceived(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if ended and end is None:
             self._shutdownTLS()
             self._tlsShutdownFinished(None)
-        elif not pieces:
-            # TLS talks to itself: the end of the handshake, tickets, keys. Beside data its answer may go out with the next write,
-            # and not to look for one saves a tenth of a small read.
+        elif not chunks:
+            # The read held only TLS messages (handshake end, tickets, key updates), which may need a response. If it also held
+            # data, that response goes out with the next write; skipping the check saves 10% of a small read.
             self._flushSendBIO()
 
     def _write(self, data: bytes) -> None:
-        """Encrypt and send, in steps that bound the memory which that takes."""
+        """Encrypt and send data in steps of `TLS_WRITE_BYTES`, which limits memory use."""
         if self._lostTLSConnection:
             return
         connection = self.getHandle()
@@ -166,39 +166,39 @@ class TLSTransport(BasicTLSTransport):
             while done < size:
                 start, end = done, min(size, done + TLS_WRITE_BYTES)
                 while done < end:
-                    # OpenSSL takes one record at a time.
+                    # OpenSSL accepts one record per call.
                     done += connection.send(view[done:end])
                 self._send_records(connection, end - start)
         except WantReadError:
-            # The handshake is not over.
+            # The handshake is not complete.
             self._bufferedWrite(bytes(view[done:]))
         except Error:
             self._tlsShutdownFinished(Failure())
 
     def _send_records(self, connection: Any, size: int) -> None:
-        """Send the records of so many bytes."""
-        most = size + (size // _RECORD_BYTES + 4) * _RECORD_OVERHEAD_BYTES
-        records = connection.bio_read(most)
+        """Send the records that encrypt ``size`` bytes."""
+        limit = size + (size // _RECORD_BYTES + 4) * _RECORD_OVERHEAD_BYTES
+        records = connection.bio_read(limit)
         self.transport.write(records)
-        if len(records) == most:
-            # Something of the handshake went ahead of them.
+        if len(records) == limit:
+            # Handshake data preceded these records, so more may be pending.
             self._flushSendBIO()
 
 
 class Handshakes:
-    """The TLS handshakes of a port that are not finished: so many, for so long.
+    """Limits the number and the duration of a port's unfinished TLS handshakes.
 
     Args:
-        most: of so many the oldest ends when another begins.
-        seconds: how long one may take.
+        limit: the maximum number. Above it, the oldest handshake is aborted.
+        seconds: the handshake timeout.
 
     Attributes:
-        dropped: how many ended because there were too many.
+        dropped: the number of handshakes aborted because of the maximum.
     """
 
-    def __init__(self, clock: Any, most: int, seconds: float) -> None:
+    def __init__(self, clock: Any, limit: int, seconds: float) -> None:
         self._clock = clock
-        self._most = most
+        self._limit = limit
         self._seconds = seconds
         self._open: OrderedDict[BasicTLSTransport, Any] = OrderedDict()
         self.dropped = 0
@@ -207,33 +207,33 @@ class Handshakes:
         return len(self._open)
 
     def begin(self, transport: BasicTLSTransport) -> None:
-        """Watch over a connection that shakes hands."""
-        self._open[transport] = self._clock.callLater(self._seconds, self._late, transport)
-        if len(self._open) > self._most:
+        """Start tracking a connection's handshake."""
+        self._open[transport] = self._clock.callLater(self._seconds, self._on_timeout, transport)
+        if len(self._open) > self._limit:
             oldest, timer = self._open.popitem(last=False)
             timer.cancel()
             self.dropped += 1
-            oldest.refuse(f"more than {self._most} connections shake hands, and it is the oldest")
+            oldest.refuse(f"more than {self._limit} connections shake hands, and it is the oldest")
 
     def end(self, transport: BasicTLSTransport) -> None:
-        """Leave a connection alone."""
+        """Stop tracking a connection."""
         timer = self._open.pop(transport, None)
         if timer is not None and timer.active():
             timer.cancel()
 
-    def _late(self, transport: BasicTLSTransport) -> None:
+    def _on_timeout(self, transport: BasicTLSTransport) -> None:
         del self._open[transport]
         transport.refuse(f"it did not finish its TLS handshake within {self._seconds:g} s")
 
 
 class TLSFactory(TLSMemoryBIOFactory):
-    """Makes the connections of a port TLS ones.
+    """Wrapping factory that adds TLS to a port's connections.
 
     Args:
-        creator: makes OpenSSL's side of a connection.
-        wrapped: the factory of the protocols that speak over it.
-        handshakes: bounds those of protocols that do not do so themselves.
-        report: is called with the peer's address and the reason where the TLS of one of those fails.
+        creator: creates the OpenSSL connection objects.
+        wrapped: the factory of the application protocol.
+        handshakes: limits the handshakes of protocols that do not limit their own.
+        report: called with the peer's address and the reason when TLS fails for such a protocol.
     """
 
     protocol: type[BasicTLSTransport] = TLSTransport
@@ -257,6 +257,6 @@ class TLSFactory(TLSMemoryBIOFactory):
         self.report = report
 
     def buildProtocol(self, addr: Any) -> Any:
-        """Return the TLS of a connection; None where the wrapped factory takes none."""
+        """Return the TLS wrapper for a connection; None if the wrapped factory rejects it."""
         wrapped = self.wrappedFactory.buildProtocol(addr)
         return self.protocol(self, wrapped) if wrapped is not None else None

@@ -1,4 +1,4 @@
-"""Tracing: spans of what clients ask and of what that makes nodes ask each other (docs/guide/tracing.md)."""
+"""Distributed tracing of client commands and the node-to-node requests that they cause (docs/guide/tracing.md)."""
 
 from hypercache.net.tracing.marking import current_trace, mark_traced
 from hypercache.net.tracing.spans import Exporter, Span, make_exporter

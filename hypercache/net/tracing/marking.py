@@ -1,4 +1,4 @@
-"""Which traced request is being handled, and how log lines say so."""
+"""The current trace context, and a log observer that adds it to log lines."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
 
     from hypercache.wire.extension import Trace
 
-# Entered for traced requests alone. Twisted's coroutines and inlineCallbacks keep it over their waits.
+# Set only for traced requests. Twisted's coroutines and inlineCallbacks preserve it across waits.
 _CURRENT: Final[ContextVar[Trace | None]] = ContextVar("hypercache_trace", default=None)
 
 
 def current_trace() -> Trace | None:
-    """Return the context of the traced request that is being handled, None where none is."""
+    """Return the trace context of the request being handled; None if it is not traced."""
     return _CURRENT.get()
 
 
 @contextmanager
 def handling(trace: Trace) -> Iterator[None]:
-    """Handle a traced request: what is logged within carries its id."""
+    """Make ``trace`` the current trace, so that log lines inside the block carry its id."""
     token = _CURRENT.set(trace)
     try:
         yield
@@ -37,10 +37,10 @@ def handling(trace: Trace) -> Iterator[None]:
 
 @provider(ILogObserver)
 def mark_traced(event: dict[str, Any]) -> None:
-    """Mark a log event with the traced request that it comes from.
+    """Add the current trace to a log event.
 
-    An observer for ``twisted.logger.globalLogPublisher``, to be added before those that write: all of them see the same event. The
-    text gets ``[trace ID]`` at its end; ``request_id`` and ``trace_id`` are for observers that write structure.
+    This is an observer for ``twisted.logger.globalLogPublisher``. Add it before the observers that write, because all of them share
+    the event. It appends ``[trace ID]`` to the text, and sets ``request_id`` and ``trace_id`` for structured logs.
     """
     trace = _CURRENT.get()
     if trace is None or "request_id" in event:

@@ -1,4 +1,4 @@
-"""Spans to an OpenTelemetry collector, by OpenTelemetry's SDK (the extra ``otel``)."""
+"""Span export to an OpenTelemetry collector, using the OpenTelemetry SDK (the ``otel`` extra)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _NAME: Final = "hypercache"
 
 
 class _GivenIds(IdGenerator):
-    """Hands the SDK the ids that the wire has given already."""
+    """Makes the SDK use the ids that the wire protocol has already assigned."""
 
     trace_id = span_id = 0
 
@@ -43,10 +43,10 @@ class _GivenIds(IdGenerator):
 
 
 class OTLPExporter:
-    """Hands spans to the SDK, whose own thread sends them.
+    """Passes spans to the SDK, which sends them from its own thread.
 
-    `TRACE_SPANS_MAX_COUNT` may wait there; a further one replaces the oldest. ``endpoint`` is the collector's URL, by default that
-    of OpenTelemetry's environment variables. Raises ConfigurationError if it is no URL.
+    The SDK queues up to `TRACE_SPANS_MAX_COUNT` spans and then drops the oldest. ``endpoint`` is the collector's URL and defaults
+    to OpenTelemetry's environment variables. Raises ConfigurationError if it is not a URL.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class OTLPExporter:
         self._closed = False
 
     def export(self, span: Span) -> None:
-        """Queue a span; one whose ids a peer has made up, and W3C does not allow, is left out."""
+        """Queue a span. Skip it if a peer supplied all-zero ids, which W3C Trace Context forbids."""
         self._ids.trace_id = int.from_bytes(trace_id(span.trace))
         self._ids.span_id = int.from_bytes(span_id(span.trace))
         if self._closed or not (self._ids.trace_id and self._ids.span_id):
@@ -85,7 +85,7 @@ class OTLPExporter:
         recorded.end(span.end_ns)
 
     def close(self) -> Deferred[None]:
-        """Take no more; fires when what was queued is out, at the latest after `TRACE_FLUSH_SECONDS`."""
+        """Stop accepting spans. The Deferred fires when the queue is flushed, or after `TRACE_FLUSH_SECONDS`."""
         provider = self._provider
         if self._closed or provider is None:
             self._closed = True
@@ -97,18 +97,18 @@ class OTLPExporter:
             try:
                 provider.shutdown()
             finally:
-                # Where that is too late, the Deferred takes no notice.
+                # The Deferred ignores this if it has already timed out.
                 self._reactor.callFromThread(done.callback, None)
 
         def too_slow(_result: Any, _seconds: float) -> None:
             _log.warn("the spans that are left are given up: the collector does not take them")
 
-        # A thread of its own: one of the reactor's pool would hold up the end of the process for as long as the collector does.
+        # A daemon thread, because a reactor pool thread would delay process exit for as long as the collector stalls.
         threading.Thread(target=flush, daemon=True).start()
         return done.addTimeout(TRACE_FLUSH_SECONDS, self._reactor, too_slow)
 
     def _started(self) -> TracerProvider:
-        """Return the SDK's part; made for the first span, so that its thread belongs to the daemon and not to who starts it."""
+        """Return the SDK's provider. It is created for the first span, so that its thread starts after daemonising."""
         if self._provider is None:
             self._provider = TracerProvider(
                 sampler=ALWAYS_ON, resource=Resource.create(self._identity), id_generator=self._ids, shutdown_on_exit=False

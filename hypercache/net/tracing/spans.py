@@ -1,4 +1,4 @@
-"""Spans, and where they go."""
+"""Spans and span exporters."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ _log = Logger()
 
 
 class Span(msgspec.Struct, frozen=True):
-    """One request, as the node saw it that handled it."""
+    """One request, as seen by the node that handled it."""
 
-    name: str  # the command's, or the message type's
-    trace: Trace  # the request's context: its ids, its path
+    name: str  # the name of the command or message type
+    trace: Trace  # the request's trace context: ids and path
     start_ns: int  # Unix nanoseconds
     end_ns: int  # Unix nanoseconds, never before the start
-    attributes: dict[str, str | int]  # what else is known, by name; never a key, a value or another argument
-    error: str = ""  # in a word what went wrong; empty where nothing did
+    attributes: dict[str, str | int]  # never contains a key, a value or any other argument
+    error: str = ""  # a short error type; empty on success
 
 
 class Exporter(Protocol):
-    """Takes spans away. It never waits: what it cannot take at once it drops."""
+    """A destination for spans. It never blocks, and drops spans that it cannot accept immediately."""
 
     def export(self, span: Span) -> None:
-        """Take a span."""
+        """Export a span."""
 
     def close(self) -> Deferred[None]:
-        """Take no more; fires when what was taken is out, or given up."""
+        """Stop accepting spans. The Deferred fires when the accepted ones are sent or dropped."""
 
 
 class ConsoleExporter:
-    """Writes each span as a line of the log."""
+    """Writes each span as a log line."""
 
     def export(self, span: Span) -> None:
         """Log a span."""
@@ -57,17 +57,17 @@ class ConsoleExporter:
         )
 
     def close(self) -> Deferred[None]:
-        """Do nothing: lines are out at once."""
+        """Do nothing, because nothing is buffered."""
         return succeed(None)
 
 
 def make_exporter(settings: TracingSettings, *, reactor: Any, node_id: int, name: str = "") -> Exporter | None:
-    """Return where spans go, None for nowhere. Raises ConfigurationError if the SDK is missing or the endpoint is invalid."""
+    """Return the configured exporter, or None. Raises ConfigurationError if the SDK is missing or the endpoint is invalid."""
     if settings.export == "console":
         return ConsoleExporter()
     if settings.export == "otlp":
         try:
-            # An extra: whoever does not export pays nothing for it.
+            # Imported here because the SDK is optional, and costs nothing unless it is used.
             from hypercache.net.tracing.otlp import OTLPExporter
         except ImportError as error:
             raise ConfigurationError(

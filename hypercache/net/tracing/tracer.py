@@ -1,4 +1,4 @@
-"""The node's tracing: contexts made and taken, spans around what is handled, what they lead to remembered."""
+"""A node's tracer: creates and accepts trace contexts, records spans, and follows traced writes into replication."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _DEFAULT_STORE: Final = "default"
 
 
 class Tracer:
-    """Traces what one node handles. Raises ConfigurationError where the share is none."""
+    """Traces the requests that one node handles. Raises ConfigurationError if the sample rate is not between 0 and 1."""
 
     def __init__(
         self,
@@ -45,21 +45,21 @@ class Tracer:
     ) -> None:
         if not 0 <= settings.sample <= 1:
             raise ConfigurationError(f"tracing.sample = {settings.sample:g} is no share; it must be from 0 to 1")
-        # Picks commands; None where none is traced unasked.
+        # Samples commands; None if only commands that request it are traced.
         self.sampler = Sampler(settings.sample, rng) if settings.sample else None
-        self.replicates = False  # whether changes are sent to peers, so that it pays to remember which were traced
-        self.changed = TracedKeys()  # the keys that traced requests have changed and whose changes are not on their way yet
-        self.loops = 0  # traces that came to this node for the second time
+        self.replicates = False  # whether changes are replicated, so that traced keys must be remembered
+        self.changed = TracedKeys()  # keys changed by traced requests and not yet replicated
+        self.loops = 0  # traces that reached this node a second time
         self._rng = rng
         self._wall = wall
         self._node_id = node_id
-        # Where spans go; None for nowhere: contexts then still travel, and mark log lines and error texts.
+        # If None, contexts are still propagated and still appear in log lines and error texts.
         self._exporter = exporter
 
     # Contexts
 
     def root(self) -> Trace:
-        """Return the context of a request that begins a trace here."""
+        """Return the context for a request that starts a new trace."""
         return tracing.root(self._rng, self._now_ns())
 
     def accept(self, traceparent: bytes) -> Trace | None:
@@ -74,7 +74,7 @@ class Tracer:
         return tracing.child(trace, self._node_id, self._rng, self._now_ns())
 
     def admit(self, trace: Trace) -> None:
-        """Refuse a request that has passed this node already. Raises TraceLoopError where it has."""
+        """Raise TraceLoopError if the request has already passed through this node."""
         try:
             tracing.check_path(trace, self._node_id)
         except TraceLoopError:
@@ -82,10 +82,10 @@ class Tracer:
             raise
 
     def label(self, trace: Any) -> str:
-        """Return how log lines and error texts name a traced request."""
+        """Return the label of a traced request for log lines and error texts."""
         return tracing.label(trace)
 
-    # What is handled
+    # Spans
 
     def execute(
         self,
@@ -96,7 +96,7 @@ class Tracer:
         run: Callable[[list[bytes]], bytes | None],
         since_ms: int = 0,
     ) -> bytes | None:
-        """Run a client's command and record it. ``since_ms`` is 0 for now. Returns None, without a record, if it is held back."""
+        """Run a client command and record its span. ``since_ms`` is 0 for now. If it is held back, return None without a span."""
         store = session.store.name
         start_ns = since_ms * _NS_PER_MS or self._now_ns()
         with handling(trace):
@@ -105,20 +105,20 @@ class Tracer:
             return None
         failed = reply[:1] == b"-"
         if not failed and self.replicates and entry is not None and "write" in entry.flags and entry.has_keys:
-            for at in key_places(entry, request):
-                self.changed.add(store, request[at], trace)
+            for index in key_places(entry, request):
+                self.changed.add(store, request[index], trace)
         if self._exporter is not None:
-            # Of an unknown command not even the name: it may be anything. Of an error the code: its text may show arguments.
+            # Avoid leaking data: omit the name of an unknown command, and record only an error's code, not its text.
             name = entry.name if entry is not None else "unknown command"
             error = reply[1:].split(None, 1)[0].decode("ascii", "replace") if failed else ""
             self._record(name, trace, start_ns, {"hypercache.store": store}, error)
         return reply
 
     def serve(self, handle: Callable[[Any, Any], Any], context: PeerContext, message: Message) -> Any:
-        """Have a peer's traced message handled, and record it.
+        """Call the handler for a peer's traced message, and record its span.
 
-        Returns what the handler returns, and raises what it raises. Raises TraceLoopError, without handling anything, if the
-        request has passed this node before.
+        Returns or raises the handler's result. Raises TraceLoopError, without calling the handler, if the request has already
+        passed through this node.
         """
         trace = context.trace
         assert trace is not None
@@ -132,12 +132,12 @@ class Tracer:
         name = type(message).__name__
         try:
             with handling(trace):
-                answer = handle(context, message)
+                response = handle(context, message)
         except Exception as failure:
             self._record(name, trace, start_ns, attributes, type(failure).__name__)
             raise
         if self.replicates and message.__class__ is ReplicateData and not context.member:
-            # What enters the cluster here goes on to the members.
+            # A write that enters the cluster here is replicated to the members.
             self.changed.add(message.store or _DEFAULT_STORE, message.key, trace)
 
         def done(result: Any) -> Any:
@@ -151,7 +151,7 @@ class Tracer:
             self._record(name, trace, start_ns, attributes, error)
             return result
 
-        return answer.addBoth(done) if isinstance(answer, Deferred) else done(answer)
+        return response.addBoth(done) if isinstance(response, Deferred) else done(response)
 
     def stop(self) -> Deferred[None]:
         """Fire when the spans are out, or given up."""
