@@ -24,7 +24,7 @@ from hypercache.changes.apply import Applier
 from hypercache.config import load_settings
 from hypercache.interfaces import IMessageHandler, IMessageHandlerFactory
 from hypercache.limits import KIB
-from hypercache.net.reactor.epoll import lean_reactor
+from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer
 from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import Plugins
@@ -191,7 +191,7 @@ def main() -> None:
     directory, *overrides = sys.argv[1:]
     settings = load_settings(overrides=[f"node.data_dir={directory}", *overrides])
     peering = _peering(settings)
-    listening = lean_reactor(_loop).listenTCP(0, peering.port_factory, interface="127.0.0.1")
+    listening = epoll_reactor(_loop).listenTCP(0, peering.port_factory, interface="127.0.0.1")
     tune_garbage_collection()
 
     def begin() -> None:

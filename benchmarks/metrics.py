@@ -20,7 +20,7 @@ from hypercache.net.histogram import Latency
 from hypercache.net.metrics import MessageMetrics, Meter
 from hypercache.net.peers.factory import LinkSettings, PeerFactory, PeerLink
 from hypercache.net.peers.handler_registry import Router
-from hypercache.net.reactor.epoll import lean_reactor
+from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.wire.messages import SCHEMA, ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class _Pair:
     def __init__(self, metrics: MessageMetrics) -> None:
         settings = LinkSettings(MAX_FRAME_BYTES, RESYNC_MAX_BYTES, ERRORS_MAX_COUNT)
         factory = PeerFactory(Router(SCHEMA, [_Done()]), metrics, settings, clock=_loop)
-        self._port = lean_reactor(_loop).listenTCP(0, factory, interface="127.0.0.1")
+        self._port = epoll_reactor(_loop).listenTCP(0, factory, interface="127.0.0.1")
         self._link = PeerLink(factory, dialled=True)
         _loop.connectTCP("127.0.0.1", self._port.getHost().port, _Dialling(self._link))
         _iterate(lambda: len(factory.links) == 2)

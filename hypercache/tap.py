@@ -97,7 +97,7 @@ def makeService(options: Options) -> IService:
     # Imported late: a node's modules take half a second to import, which --help should not pay.
     from twisted.internet import reactor
 
-    from hypercache.net.reactor.epoll import lean_reactor
+    from hypercache.net.reactor.epoll import epoll_reactor
     from hypercache.net.tracing import mark_traced
     from hypercache.roles.process.launch import Launch
     from hypercache.roles.process.tuning import make_time_steady, stop_once
@@ -127,7 +127,7 @@ def makeService(options: Options) -> IService:
 
     def make(settings: Settings) -> Role:
         # Without twistd as the parent, the node is embedded in a program that has sockets of its own.
-        service: Role = role(settings, lean_reactor(reactor, alone=options.parent is not None))
+        service: Role = role(settings, epoll_reactor(reactor, alone=options.parent is not None))
         return service
 
     try:

@@ -11,7 +11,7 @@ from hypercache.cluster.duplicate_nodes import is_told
 from hypercache.errors import LinkLostError, PassingError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.net.addresses import format_address, parse_address
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire import ErrorCode, NodeType, Status
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 
@@ -38,7 +38,7 @@ class Joining:
         self._stopped = False
         # Over which a node without a cluster asks to be let in.
         self._asked: PeerLink | None = None
-        self._tending = Duty(self._tend, clock, rests=True)
+        self._tending = PeriodicTask(self._tend, clock, rests=True)
 
     def start(self) -> None:
         """Begin to dial."""

@@ -28,7 +28,7 @@ from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.state import MemberState, shown_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
@@ -227,10 +227,10 @@ class ControlPlane:
         """Return the handlers of the messages that this takes from members."""
         return [
             *(RaftHandler(request, self._links) for request in SENDERS),
-            ToldHandler(Suspicion, self._suspected),
+            OneWayHandler(Suspicion, self._suspected),
             plan_handler(self._reported),
             # The log says it.
-            ToldHandler(ClusterState),
+            OneWayHandler(ClusterState),
             leave_handler(self.admission),
         ]
 

@@ -17,8 +17,8 @@ from hypercache.errors import PassingError
 from hypercache.limits import CONNECT_TIMEOUT_SECONDS, JOIN_TIMEOUT_SECONDS, RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 from hypercache.net.addresses import parse_address
 from hypercache.net.peers.factory import PeerFactory, PeerLink
-from hypercache.net.peers.handshake import UnspokenError
-from hypercache.net.peers.protocol import Meant
+from hypercache.net.peers.handshake import HelloUnsupportedError
+from hypercache.net.peers.protocol import ExpectedPeer
 
 if TYPE_CHECKING:
     import random
@@ -87,7 +87,7 @@ class Dialer:
         """
         host, port = parse_address(address)
         link = PeerLink(self._factory, dialled=True)
-        link.meant = Meant(address, meant_id)
+        link.meant = ExpectedPeer(address, meant_id)
         factory: Any = _OneLink(link)
         if self._secure is not None:
             factory = self._secure(factory, host)
@@ -187,7 +187,7 @@ class Reach:
     async def _open(self) -> PeerLink:
         try:
             link = await self._dialer.open(self.address, self._meant_id, base_peer=self._base_peer)
-        except UnspokenError:
+        except HelloUnsupportedError:
             # A node that has said Hello before is slow, or on its way down: without stamps writes would lose their order.
             self._base_peer = not self.spoke_hello and self._dialer.base_peers_allowed
             raise

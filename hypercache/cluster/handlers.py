@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.peers.handlers import ToldHandler
-from hypercache.net.peers.sender_check import impostor
+from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.net.peers.sender_check import check_sender
 from hypercache.wire import ErrorCode, Message, Status
 from hypercache.wire.messages import HashRingQuery, HashRingUpdate, NodeJoinRequest, NodeLeaveRequest, NodeLeaveResponse, PlanReport
 
@@ -32,7 +32,7 @@ class NamedHandler:
 
     def handle(self, context: PeerContext, message: Any) -> Any:
         """Answer it, unless it is another's name."""
-        return impostor(context.link, message.node_id) or self._answer(context, message)
+        return check_sender(context.link, message.node_id) or self._answer(context, message)
 
 
 def membership_handlers(membership: Membership) -> list[object]:
@@ -40,7 +40,7 @@ def membership_handlers(membership: Membership) -> list[object]:
     return [
         NamedHandler(NodeJoinRequest, lambda context, message: membership.join_requested(context.link, message)),
         NamedHandler(HashRingQuery, lambda *_: membership.ring()),
-        ToldHandler(HashRingUpdate, membership.ring_updated),
+        OneWayHandler(HashRingUpdate, membership.ring_updated),
     ]
 
 

@@ -9,8 +9,8 @@ import psutil
 
 from hypercache.errors import RequestError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, REST_HEARTBEATS_COUNT
-from hypercache.net.reactor.idle import rest_of
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
@@ -62,9 +62,9 @@ class Heartbeats:
         self._silent: dict[PeerLink, int] = {}
         # When the last heartbeat over each was answered.
         self._answered: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
-        self._rest = rest_of(clock)
+        self._rest = idle_detector_of(clock)
         self._beats = self._last_load = 0
-        self._beat = Duty(self._send, clock)
+        self._beat = PeriodicTask(self._send, clock)
 
     def start(self) -> None:
         """Begin."""

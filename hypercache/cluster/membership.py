@@ -21,7 +21,7 @@ from hypercache.cluster_state.state import ControlState, shown_node
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
-from hypercache.net.peers.handshake import speaks_ours
+from hypercache.net.peers.handshake import supports_our_version
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
@@ -189,7 +189,7 @@ class Membership:
         own = self.identity.cluster_id or self.identity.expected_cluster
         if greeting.cluster_id and own and greeting.cluster_id != own:
             return f"it belongs to cluster {greeting.cluster_id}, this node to {own}"
-        if not speaks_ours(greeting):
+        if not supports_our_version(greeting):
             return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
         if not greeting.node_id:
             return "it says that it is node 0, and no node is"

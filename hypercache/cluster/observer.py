@@ -13,7 +13,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.wire import Status
 from hypercache.wire.messages import ClusterState, NodeJoinRequest, NodeJoinResponse
 
@@ -46,7 +46,7 @@ class Follower:
 
     def handlers(self) -> list[Any]:
         """Return the handlers of the messages that this takes from members."""
-        return [ToldHandler(ClusterState, lambda link, message: self.told(link.node_id, message))]
+        return [OneWayHandler(ClusterState, lambda link, message: self.told(link.node_id, message))]
 
     def told(self, sender: int, message: ClusterState) -> None:
         """Take what a member holds of the cluster, where that is newer than what is known."""

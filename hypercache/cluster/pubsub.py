@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, PATTERN, PREFIX, Channels, Name
 from hypercache.wire.codes import Capability
@@ -45,7 +45,7 @@ class Publishing:
 
     def handlers(self) -> list[object]:
         """Return what takes the messages of other nodes."""
-        return [ToldHandler(Publish, self._take_message), ToldHandler(Interests, self._take_interests)]
+        return [OneWayHandler(Publish, self._take_message), OneWayHandler(Interests, self._take_interests)]
 
     # Links
 

@@ -33,7 +33,7 @@ from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Poli
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, shown_node
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
 from hypercache.wire import Capability
 from hypercache.wire.messages import SuspectedNode, Suspicion
@@ -117,7 +117,7 @@ class Reconciler:
         self._busy = False
         self._complaint = ""
         self._poked: Any = None
-        self._looking = Duty(self._look, clock)
+        self._looking = PeriodicTask(self._look, clock)
 
     def start(self) -> None:
         """Begin."""

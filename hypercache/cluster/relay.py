@@ -20,7 +20,7 @@ from hypercache.cluster.tunnel import Tunnel
 from hypercache.errors import HyperCacheError
 from hypercache.limits import RELAY_AFTER_HEARTBEATS_COUNT, RELAY_AFTER_SECONDS, RELAY_PIECE_BYTES, RELAY_PROBES_COUNT
 from hypercache.net.addresses import RelayedAddress
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.codes import RelayKind
 from hypercache.wire.messages import Relay
@@ -58,7 +58,7 @@ class Relays:
         self._dialling: set[int] = set()
         # By the two ends, the smaller id first: when this node last relayed data for them.
         self._relayed_at: dict[tuple[int, int], float] = {}
-        self._checking = Duty(self._check, clock)
+        self._checking = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
         """Begin to look for members that cannot be reached."""

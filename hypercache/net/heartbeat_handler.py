@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.peers.sender_check import impostor
+from hypercache.net.peers.sender_check import check_sender
 from hypercache.wire import Status
 from hypercache.wire.messages import Heartbeat, HeartbeatResponse
 
@@ -36,7 +36,7 @@ class HeartbeatHandler:
 
     def handle(self, context: PeerContext, message: Heartbeat) -> HeartbeatResponse | GenericError:
         """Echo the heartbeat's timestamp."""
-        refusal = impostor(context.link, message.node_id)
+        refusal = check_sender(context.link, message.node_id)
         if refusal is not None:
             return refusal
         self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)

@@ -15,7 +15,7 @@ PERCENTILES: Final = {"p50": 500, "p90": 900, "p99": 990, "p999": 999}
 """The reported percentiles: name and quantile in thousandths."""
 
 
-class PlainDurations:
+class PyHistogram:
     """Histogram of durations in seconds. `hypercache/core/peers/histogram.pxi` is the compiled equivalent.
 
     Attributes:
@@ -41,7 +41,7 @@ class PlainDurations:
 
 
 if TYPE_CHECKING or not COMPILED:
-    Durations = PlainDurations
+    Durations = PyHistogram
 else:
     from hypercache.core._compiled import Durations
 

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from twisted.logger import Logger
 
 
-class FloodGate:
+class LogLimiter:
     """Logs at most `REPORTS_MAX_COUNT` lines per `REPORTS_SECONDS`, then one line saying that more are suppressed.
 
     Args:

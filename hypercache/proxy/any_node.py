@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
-from hypercache.routing.forwarding import Forwarding, Piece, next_attempt, refuse
+from hypercache.routing.forwarding import CommandTask, Forwarding, next_attempt, refuse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -44,7 +44,7 @@ class AnyNode:
         """Return the deadline, in reactor time, for commands that start now."""
         return float(self._clock.seconds()) + self._timeout
 
-    def send(self, session: Any, pieces: Sequence[Piece]) -> None:
+    def send(self, session: Any, pieces: Sequence[CommandTask]) -> None:
         """Forward commands in order. Each gets a reply, immediately or later."""
         node = self._chosen()
         if node:
@@ -54,7 +54,7 @@ class AnyNode:
 
     def ask(self, session: Any, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Forward one command and call ``done`` with its reply."""
-        self.send(session, [Piece(entry, request, _CallbackSink(done, self.deadline()), 0)])
+        self.send(session, [CommandTask(entry, request, _CallbackSink(done, self.deadline()), 0)])
 
     def _chosen(self) -> int:
         if self._node and self._link_to(self._node) is not None:
@@ -65,14 +65,14 @@ class AnyNode:
     def _linked(self, nodes: Iterable[int]) -> int:
         return next((node for node in nodes if self._link_to(node) is not None), 0)
 
-    def _again(self, session: Session, pieces: list[Piece]) -> None:
+    def _again(self, session: Session, pieces: list[CommandTask]) -> None:
         wait = next_attempt(pieces, self._clock.seconds())
         if wait is None:
             refuse(pieces, _NO_NODE)
             return
         self._clock.callLater(wait, self._resend, session, pieces, self._node)
 
-    def _resend(self, session: Session, pieces: list[Piece], failed: int) -> None:
+    def _resend(self, session: Session, pieces: list[CommandTask], failed: int) -> None:
         if self._node == failed:
             # Switch to the next node, if there is one.
             nodes = self._nodes()

@@ -15,7 +15,7 @@ from hypercache.levels import ASYNC
 from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.ring.view import NOBODY
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
-from hypercache.routing.forwarding import Piece
+from hypercache.routing.forwarding import CommandTask
 from hypercache.slots import BRACE, SLOT_MASK, slot_of
 from hypercache.wire.messages import CommandReply
 
@@ -80,10 +80,10 @@ class GetBatch(ProxyBatch):
         self.keys = keys
         self.lane = lane
         self.number = number
-        self._joined: dict[int, list[Piece]] = {}
+        self._joined: dict[int, list[CommandTask]] = {}
         lane.update(dict.fromkeys(keys, self))
 
-    def join(self, key: bytes, piece: Piece) -> None:
+    def join(self, key: bytes, piece: CommandTask) -> None:
         """Make a GET wait for this batch's reply for the same key."""
         self._joined.setdefault(self.keys.index(key), []).append(piece)
 
@@ -94,7 +94,7 @@ class GetBatch(ProxyBatch):
         except IndexError:
             return super().commands()
 
-    def pieces(self) -> list[Piece]:
+    def pieces(self) -> list[CommandTask]:
         """Return the individual commands. No further GETs can join."""
         self._close()
         pieces = super().pieces()
@@ -203,7 +203,7 @@ class Batches:
         self.waiting += len(keys)
         self.joined += len(keys)
         for place, (found, key, request) in enumerate(zip(in_flight, keys, requests, strict=True)):
-            found.join(key, Piece(self._get, request, pending, place))
+            found.join(key, CommandTask(self._get, request, pending, place))
         return True
 
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
@@ -255,7 +255,7 @@ class _FanOutSink:
 
     __slots__ = ("_batches", "_joined", "_pending", "call", "deadline")
 
-    def __init__(self, pending: PendingBatch, joined: list[Piece], batches: Batches) -> None:
+    def __init__(self, pending: PendingBatch, joined: list[CommandTask], batches: Batches) -> None:
         self._batches = batches
         self._pending = pending
         self._joined = joined

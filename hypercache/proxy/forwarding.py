@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.errors import DeadlineError, LinkLostError, RequestError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.placement import key_places
-from hypercache.routing.forwarding import Forwarding, Piece, refuse
+from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -32,7 +32,7 @@ class ProxyForwarding(Forwarding):
     def __init__(
         self,
         link_to: Callable[[int], PeerLink | None],
-        retry: Callable[[Session, list[Piece]], None],
+        retry: Callable[[Session, list[CommandTask]], None],
         *,
         breakers: CircuitBreakers,
         clock: Any,
@@ -47,7 +47,7 @@ class ProxyForwarding(Forwarding):
         self.troubles = breakers.troubles
         self._wrote = wrote
 
-    def send(self, node: int, session: Session, pieces: Sequence[Piece], flags: int = 0) -> None:
+    def send(self, node: int, session: Session, pieces: Sequence[CommandTask], flags: int = 0) -> None:
         """Forward commands in order, unless the node's breaker is open (`Forwarding.send`)."""
         if self._breakers.allows(node):
             super().send(node, session, pieces, flags)
@@ -77,7 +77,7 @@ class ProxyForwarding(Forwarding):
             self._breakers.failed(node, self._seconds())
         return link
 
-    def take(self, node: int, session: Session, pieces: list[Piece], answer: Message | RequestError) -> None:
+    def take(self, node: int, session: Session, pieces: list[CommandTask], answer: Message | RequestError) -> None:
         """Handle a node's response or failure: update its breaker and report the written keys."""
         if isinstance(answer, DeadlineError):
             self._breakers.failed(node, self._seconds() - self._timeout)
@@ -91,7 +91,7 @@ class ProxyForwarding(Forwarding):
         super().take(node, session, pieces, answer)
 
 
-def written_keys(pieces: Iterable[Piece]) -> set[bytes]:
+def written_keys(pieces: Iterable[CommandTask]) -> set[bytes]:
     """Return the keys that commands write."""
     written: set[bytes] = set()
     for piece in pieces:

@@ -16,7 +16,7 @@ from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.proxy.replica_choice import PRIMARY, HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.resp.commands.cluster.near_get import near_get, near_request
 from hypercache.resp.replies import NIL2, NIL3, error
-from hypercache.routing.forwarding import BUSY, Piece
+from hypercache.routing.forwarding import BUSY, CommandTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -74,7 +74,7 @@ class InFlightRead:
         "waiting",
     )
 
-    def __init__(self, reads: ProxyReads, lane: _Lane, session: Session, piece: Piece, slot: int, node: int) -> None:
+    def __init__(self, reads: ProxyReads, lane: _Lane, session: Session, piece: CommandTask, slot: int, node: int) -> None:
         self._reads = reads
         self.lane = lane
         self.session = session
@@ -122,7 +122,7 @@ class ProxyReads:
         clock: Any,
         primary_of: Callable[[Any, int], int],
         get: Command,
-        send_hedge: Callable[[int, Session, Piece], None],
+        send_hedge: Callable[[int, Session, CommandTask], None],
     ) -> None:
         self.means = means
         self._clock = clock
@@ -157,7 +157,9 @@ class ProxyReads:
         pending.put_some(range(len(replies)), replies)
         return True
 
-    def serve(self, session: Session, piece: Piece, slot: int, primary: int, view: View, count: int) -> tuple[int, Piece] | None:
+    def serve(
+        self, session: Session, piece: CommandTask, slot: int, primary: int, view: View, count: int
+    ) -> tuple[int, CommandTask] | None:
         """Serve a GET locally, or decide where to send it.
 
         ``count`` is the store's number of replicas. Returns the node and the request to send, or None if nothing needs to be sent.
@@ -196,8 +198,16 @@ class ProxyReads:
         return node, self._start_flight(lane, session, piece, slot, node, None, view, count)
 
     def _start_flight(
-        self, lane: _Lane, session: Session, piece: Piece, slot: int, node: int, near: NearCache | None, view: View, count: int
-    ) -> Piece:
+        self,
+        lane: _Lane,
+        session: Session,
+        piece: CommandTask,
+        slot: int,
+        node: int,
+        near: NearCache | None,
+        view: View,
+        count: int,
+    ) -> CommandTask:
         """Start a flight and return the request to send."""
         self.number += 1
         flight = InFlightRead(self, lane, session, piece, slot, node)
@@ -213,10 +223,10 @@ class ProxyReads:
         if near is not None:
             flight.near = True
             flight.source = near.source_of(node)
-            return Piece(near_get, near_request(flight.key), flight, _FIRST)
-        return Piece(piece.entry, piece.request, flight, _FIRST)
+            return CommandTask(near_get, near_request(flight.key), flight, _FIRST)
+        return CommandTask(piece.entry, piece.request, flight, _FIRST)
 
-    def _join(self, flight: InFlightRead, piece: Piece) -> None:
+    def _join(self, flight: InFlightRead, piece: CommandTask) -> None:
         if self._waiting >= FORWARDS_MAX_COUNT:
             piece.refuse(BUSY)
             return
@@ -333,7 +343,7 @@ class ProxyReads:
         if not node or not means.budget.spend():
             return
         self.hedged += 1
-        self._send_hedge(node, flight.session, Piece(self._get, [b"GET", flight.key], flight, _HEDGE))
+        self._send_hedge(node, flight.session, CommandTask(self._get, [b"GET", flight.key], flight, _HEDGE))
 
     def stop(self) -> None:
         """Stop hedging."""

@@ -12,7 +12,7 @@ from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
 from hypercache.resp.placement import CROSS_SLOT, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
-from hypercache.routing.forwarding import Forwarding, Piece, refuse
+from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.routing.router import DOWN, PendingBatch, Router
 from hypercache.wire.codes import CommandFlag
 
@@ -75,7 +75,7 @@ class ProxyRouter(Router):
         if store.level == RAFT:
             pending = PendingBatch(len(entries), call, done, self._anywhere.deadline())
             pairs = enumerate(zip(entries, requests, strict=True))
-            self._anywhere.send(session, [Piece(entry, request, pending, place) for place, (entry, request) in pairs])
+            self._anywhere.send(session, [CommandTask(entry, request, pending, place) for place, (entry, request) in pairs])
             return pending.settle()
         flushed = entries[0].flushes
         emptied = None if flushed == "all" else store.name
@@ -125,7 +125,7 @@ class ProxyRouter(Router):
             self._replicas = self._followed.waiting = replicas
             self._seen = None
 
-    def _dispatch(self, session: Session, pieces: Sequence[Piece]) -> None:
+    def _dispatch(self, session: Session, pieces: Sequence[CommandTask]) -> None:
         """Send each command to its node, preserving the order per node."""
         store: Any = session.store
         primaries = self.primaries(store)
@@ -138,8 +138,8 @@ class ProxyRouter(Router):
         written = written_keys(pieces) if is_async else set()
         # Tracking clients must read from the primary, which sends the invalidations.
         served = is_async and self.batches is None and session.tracking is None
-        to_primaries: dict[int, list[Piece]] = {}
-        to_replicas: dict[int, list[Piece]] = {}
+        to_primaries: dict[int, list[CommandTask]] = {}
+        to_replicas: dict[int, list[CommandTask]] = {}
         for piece in pieces:
             entry, request = piece.entry, piece.request
             slot = only_slot(entry, request)
@@ -203,7 +203,7 @@ class ProxyRouter(Router):
     def _primary_of(self, store: Any, slot: int) -> int:
         return self.primaries(store)[slot]
 
-    def _send_hedge(self, node: int, session: Session, piece: Piece) -> None:
+    def _send_hedge(self, node: int, session: Session, piece: CommandTask) -> None:
         self._hedges.send(node, session, [piece], CommandFlag.READ_REPLICA)
 
 
@@ -214,6 +214,6 @@ class _Followed:
         self.waiting = replicas
 
 
-def _fail_hedge(session: Session, pieces: list[Piece]) -> None:
+def _fail_hedge(session: Session, pieces: list[CommandTask]) -> None:
     """Fail a hedged read instead of retrying it."""
     refuse(pieces, _NO_COPY)

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
 from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
-from hypercache.net.reactor.idle import rest_of
+from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
 from hypercache.raft import Raft, Ready
 from hypercache.raft.leader import Leader
@@ -105,7 +105,7 @@ class Consensus:
         self._next_tick = 0.0
         # When the tick timer is due: later than the next tick while the node is idle.
         self._wake_at = 0.0
-        self._rest = rest_of(clock)
+        self._rest = idle_detector_of(clock)
         # A leader that rests is heard once in a rest's tick: followers must wait for two of those.
         self._may_sleep = limits.tick < REST_TICK_SECONDS <= limits.tick * raft.options.election_ticks / 2
         # Ticks pile up: whoever tells the core anything lets them pass first.

@@ -12,7 +12,7 @@ from hypercache.core.handlers import RaftFastPath
 from hypercache.errors import BusyError, HyperCacheError, MalformedMessageError, MessageTooLargeError, RequestError
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import RAFT_ANSWERS_MAX_COUNT
-from hypercache.net.peers.sender_check import impostor
+from hypercache.net.peers.sender_check import check_sender
 from hypercache.wire import ErrorCode, Message
 from hypercache.wire.messages import (
     AppendEntries,
@@ -178,7 +178,7 @@ class RaftHandler(RaftFastPath):
 
     def take(self, link: PeerLink, message: Any, promise: Any) -> Deferred[Message] | GenericError | None:
         """Do so for compiled code, too, which has a promise of its own (`hypercache/core/peers/raft.pxi`)."""
-        refusal = impostor(link, getattr(message, self._sender)) if self._sender else None
+        refusal = check_sender(link, getattr(message, self._sender)) if self._sender else None
         if refusal is not None:
             return refusal
         try:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_EVICTION_BATCH_COUNT
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft_stores.batches import batch_entry
 from hypercache.raft_stores.evictions import eviction
 
@@ -38,7 +38,7 @@ class RaftUpkeep:
         self._stores = stores
         self._wall = wall
         self._proposed = False
-        self._loop = Duty(self.look, clock, rests=True)
+        self._loop = PeriodicTask(self.look, clock, rests=True)
 
     def start(self) -> None:
         """Begin to look."""

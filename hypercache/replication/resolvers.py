@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.version_vectors import LaterStamp
 from hypercache.limits import REPORTS_SECONDS
-from hypercache.net.log_limiter import FloodGate
+from hypercache.net.log_limiter import LogLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,7 +33,7 @@ class ConflictResolvers:
         self._clock = clock
         # By store: the earliest time at which conflicts are logged again.
         self._silent_until: dict[str, float] = {}
-        self._errors = FloodGate(_log, clock, "conflict resolver errors")
+        self._errors = LogLimiter(_log, clock, "conflict resolver errors")
 
     def refusal(self, name: str) -> str:
         """Return the reason why a store cannot be created with this resolver, or an empty string if it can."""

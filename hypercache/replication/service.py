@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -94,7 +94,7 @@ class Replication:
         """Return the handlers for replication messages from peers."""
         return [
             ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock)),
-            ToldHandler(RecordsTaken, handle_batched_acks),
+            OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(self.anti_entropy, applier, self._handover_source),
         ]
 

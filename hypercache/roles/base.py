@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.core import COMPILED, REASON
-from hypercache.net.reactor.epoll import lean_reactor
+from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import load_plugins
@@ -48,7 +48,7 @@ class Basis:
         # `settings`: how it is set up, as far as the process may have so many files open.
         self.settings = settings = share_descriptors(settings)
         # `reactor`: runs it; sockets of clients cost less there.
-        self.reactor = reactor = lean_reactor(reactor)
+        self.reactor = reactor = epoll_reactor(reactor)
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
         self.plugins = self.stopwatch.over(load_plugins(settings.plugins))

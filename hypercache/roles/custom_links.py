@@ -20,7 +20,7 @@ from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import PeerFactory
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
-from hypercache.net.peers.handshake import speaks_ours
+from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.tls.port import port_tls
 from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.roles.settings.exposure import enforce_exposure
@@ -209,7 +209,7 @@ class _Linking:
 
     def judge(self, link: PeerLink, greeting: Hello | HelloReply) -> str | None:
         """Return why the link cannot be, None where it can."""
-        if not speaks_ours(greeting):
+        if not supports_our_version(greeting):
             return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
         link.node_id = greeting.node_id
         return None

@@ -28,9 +28,9 @@ from hypercache.limits import (
     TENDING_STEP_SECONDS,
 )
 from hypercache.net.auth.users_file import UsersFile
-from hypercache.net.reactor.idle import rest_of
-from hypercache.net.reactor.periodic import Duty
-from hypercache.net.resp_server.redis_cluster_port import ClusterDoor
+from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.resp_server.redis_cluster_port import RedisClusterFactory
 from hypercache.plugin_loader import log_plugins
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp import ServerContext
@@ -113,8 +113,8 @@ class NodeService(Role):
         self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), self._status)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
-        self._tending = Duty(self._tend, reactor, rests=True)
-        self._rest = rest_of(reactor)
+        self._tending = PeriodicTask(self._tend, reactor, rests=True)
+        self._rest = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
 
     # The parts
@@ -260,7 +260,7 @@ class NodeService(Role):
             self.loading.attach()
         # Clients hear that the stores are being read; peers do not hear of this node before they are whole.
         await self.ports.listen("resp", self.clients)
-        await self.ports.listen_for_cluster_clients(ClusterDoor(self.clients), self.peering.withdraw_cluster_client_address)
+        await self.ports.listen_for_cluster_clients(RedisClusterFactory(self.clients), self.peering.withdraw_cluster_client_address)
         self.admin.waits_for = "its stores"
         await self.persistence.start()
         # The cluster port before the group: what it is reached at is what the node tells others about itself.

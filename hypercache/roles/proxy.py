@@ -14,7 +14,7 @@ from hypercache.admin.prometheus import Exposition
 from hypercache.cluster.observer import Follower
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import Basis
 from hypercache.roles.role import Role
@@ -95,7 +95,7 @@ class ProxyService(Role):
         )
         self.admin.hindrance = self.proxying.hindrance
 
-        self._ticking = Duty(self._tick, reactor)
+        self._ticking = PeriodicTask(self._tick, reactor)
 
     # Start
 

@@ -8,7 +8,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.roles.process.readiness import ReadinessWait
 from hypercache.roles.settings.reload import take_settings
 
@@ -43,7 +43,7 @@ class Role(Service):
     def startService(self) -> None:
         """Start."""
         super().startService()
-        if isinstance(self._reactor, LeanReactor):
+        if isinstance(self._reactor, EpollReactor):
             self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
         self.admin.waits_for = "the rest of its start"
         self._readiness = ReadinessWait(lambda: self.admin.hindrance(), self._ready_timeout, self._reactor)
@@ -80,7 +80,7 @@ class Role(Service):
 
     def release(self) -> None:
         """Give back what it has of the reactor, which runs on when the role has stopped."""
-        if isinstance(self._reactor, LeanReactor):
+        if isinstance(self._reactor, EpollReactor):
             self._reactor.end()
 
     def reload(self, before: Settings, behind: Settings) -> None:

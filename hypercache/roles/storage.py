@@ -17,7 +17,7 @@ from hypercache.cluster.observer import Follower
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.roles.base import Basis
@@ -91,7 +91,7 @@ class StorageService(Role):
         self._opening = Outage(_log, reactor, "the backend cannot be opened yet", "the backend is open")
         self._warning = Outage(_log, reactor, "the backend may lose records", "the backend keeps its records")
         self._tending = Outage(_log, reactor, "the backend cannot be tended", "the backend can be tended again")
-        self._collecting = Duty(self._collect, reactor)
+        self._collecting = PeriodicTask(self._collect, reactor)
 
     # Start
 

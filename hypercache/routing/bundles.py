@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
-from hypercache.routing.forwarding import Piece, refuse
+from hypercache.routing.forwarding import CommandTask, refuse
 from hypercache.wire.messages import Command, CommandReply
 
 if TYPE_CHECKING:
@@ -118,10 +118,12 @@ class _Replies:
             self._forwarded_batch.answer(b"".join(self._replies))
 
 
-def _tasks(forwarded_batch: Any, deadline: float) -> list[Piece]:
+def _tasks(forwarded_batch: Any, deadline: float) -> list[CommandTask]:
     """Split a forwarded batch into single commands."""
     sink = _Replies(forwarded_batch, deadline)
     requests = RequestParser().take(forwarded_batch.commands)
     table = forwarded_batch.session.server.table
     sink.entries = [table.resolve(request) for request in requests]
-    return [Piece(entry, request, sink, index) for index, (entry, request) in enumerate(zip(sink.entries, requests, strict=True))]
+    return [
+        CommandTask(entry, request, sink, index) for index, (entry, request) in enumerate(zip(sink.entries, requests, strict=True))
+    ]

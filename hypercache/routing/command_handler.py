@@ -15,7 +15,7 @@ from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
-from hypercache.routing.reply_budget import ReplyRoom
+from hypercache.routing.reply_budget import ReplyBudget
 from hypercache.wire import ErrorCode
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
@@ -61,7 +61,7 @@ class CommandHandler(CommandFastPath):
         self._wall = wall
         self.changed = after  # called after commands have run
         self._idle: list[_CommandRunner] = []
-        self.room = ReplyRoom(clock)
+        self.room = ReplyBudget(clock)
 
     def handle(self, context: PeerContext, message: Command) -> CommandReply | GenericError | Deferred[Any]:
         """Run the commands and respond with their replies."""
@@ -127,7 +127,7 @@ class CommandHandler(CommandFastPath):
                 store = keyspace.by_index(int(number))
         return store
 
-    def open_desk(self, on_ready: Callable[[], None]) -> tuple[Session, RequestParser, Any]:
+    def create_runner_state(self, on_ready: Callable[[], None]) -> tuple[Session, RequestParser, Any]:
         """Create the session, parser and engine of a runner."""
         server = self._server
         session = Session(_CLIENT_ID, server.keyspace, server, self.now_ms())
@@ -144,7 +144,7 @@ class CommandHandler(CommandFastPath):
         """Call back after a short delay, while a pause holds commands back."""
         self._clock.callLater(_POLL_SECONDS, resume)
 
-    def done_with(self, runner: _CommandRunner) -> None:
+    def release_runner(self, runner: _CommandRunner) -> None:
         """Return a runner to the pool, if it is reusable."""
         if runner.clean and len(self._idle) < _IDLE_MAX_COUNT:
             self._idle.append(runner)
@@ -157,7 +157,7 @@ class _CommandRunner:
 
     def __init__(self, handler: CommandHandler) -> None:
         self.handler = handler
-        self.session, self._parser, self.engine = handler.open_desk(self._resume)
+        self.session, self._parser, self.engine = handler.create_runner_state(self._resume)
         self._replies: list[bytes] = []
         self._size = 0
         self._max_response = 0
@@ -178,7 +178,7 @@ class _CommandRunner:
         """Release the runner after the compiled core has run all commands and sent ``size`` bytes of replies."""
         if size > LARGE_REPLY_BYTES:
             self.handler.room.spent(size)
-        self.handler.done_with(self)
+        self.handler.release_runner(self)
 
     def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
         """Given the first replies, run the remaining commands. Return the response or a Deferred for it."""
@@ -187,7 +187,7 @@ class _CommandRunner:
         if len(replies) <= min(self._max_response, LARGE_REPLY_BYTES) and not self.engine.stalled:
             # The common case.
             self._serving = False
-            self.handler.done_with(self)
+            self.handler.release_runner(self)
             return CommandReply(replies)
         self._replies = []
         self._size = 0
@@ -239,7 +239,7 @@ class _CommandRunner:
         self._replies = []
         if self._size > LARGE_REPLY_BYTES:
             self.handler.room.spent(self._size)
-        self.handler.done_with(self)
+        self.handler.release_runner(self)
         return reply
 
 

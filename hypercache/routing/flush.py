@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
-class Emptying:
+class OwnSlotsFlush:
     """Deletes the keys in this node's own slots, in small batches so that clients are served in between.
 
     Args:

@@ -13,7 +13,7 @@ from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import request_parts
 from hypercache.resp.reply_scanner import are_replies, split_replies
 from hypercache.ring import NOBODY
-from hypercache.routing.forwarding import Piece
+from hypercache.routing.forwarding import CommandTask
 from hypercache.slots import BRACE, SLOT_MASK, slot_of
 from hypercache.wire.messages import CommandReply
 
@@ -85,9 +85,9 @@ class ForwardedBatch:
             parts += request_parts(requests[index])
         return b"".join(parts)
 
-    def pieces(self) -> list[Piece]:
+    def pieces(self) -> list[CommandTask]:
         """Return the commands as individual tasks."""
-        return [Piece(self._entries[index], self._requests[index], self._pending, index) for index in self.places]
+        return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.places]
 
     def answered(self, answer: Message | RequestError) -> bool:
         """Deliver the replies if none is an error. Otherwise return False, and the caller must handle them individually."""

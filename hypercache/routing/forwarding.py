@@ -77,7 +77,7 @@ class ReplySink(Protocol):
         ...
 
 
-class Piece(msgspec.Struct, eq=False):
+class CommandTask(msgspec.Struct, eq=False):
     """The work for one node: a command, or that node's part of a split command.
 
     Attributes:
@@ -136,7 +136,7 @@ class Forwarding:
     def __init__(
         self,
         link_to: Callable[[int], PeerLink | None],
-        retry: Callable[[Session, list[Piece]], None],
+        retry: Callable[[Session, list[CommandTask]], None],
         *,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
@@ -154,7 +154,7 @@ class Forwarding:
         self._large_bytes = 0
         self.sent = self.answered = self.retried = self.unknown = 0
 
-    def send(self, node: int, session: Session, tasks: Sequence[Piece], flags: int = 0) -> None:
+    def send(self, node: int, session: Session, tasks: Sequence[CommandTask], flags: int = 0) -> None:
         """Have a node run tasks in order. Each task gets a reply, now or later.
 
         They are sent in one message. With several, a later one could overtake one that is fragmented or retried.
@@ -266,7 +266,7 @@ class Forwarding:
         trace: Any = session.trace
         return Extension(trace=self._tracer.child(trace))
 
-    def take(self, node: int, session: Session, tasks: list[Piece], response: Message | RequestError) -> None:
+    def take(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
         if isinstance(response, wire.GenericError):
             response = RefusedError(response.error_code, response.message)
@@ -277,7 +277,7 @@ class Forwarding:
         else:
             self._handle_unknown_outcome(node, session, tasks, response)
 
-    def _handle_replies(self, node: int, session: Session, tasks: list[Piece], data: bytes) -> None:
+    def _handle_replies(self, node: int, session: Session, tasks: list[CommandTask], data: bytes) -> None:
         """Deliver the replies, and resend in order the tasks that got none."""
         try:
             replies = _leading_replies(data, len(tasks))
@@ -287,7 +287,7 @@ class Forwarding:
             return
         self.answered += len(replies)
         moved = waited = False
-        remaining: list[Piece] = []
+        remaining: list[CommandTask] = []
         for task, reply in zip(tasks, replies, strict=False):
             if reply.startswith(MOVED):
                 moved = True
@@ -312,7 +312,9 @@ class Forwarding:
         elif remaining:
             self.send(node, session, remaining)
 
-    def _handle_unknown_outcome(self, node: int, session: Session, tasks: list[Piece], response: Message | RequestError) -> None:
+    def _handle_unknown_outcome(
+        self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError
+    ) -> None:
         """Handle tasks whose outcome is unknown: retry reads and idempotent commands, and fail the rest."""
         reads = [task for task in tasks if _may_repeat(task)]
         for task in tasks:
@@ -322,7 +324,7 @@ class Forwarding:
         if reads:
             self._schedule_retry(session, reads)
 
-    def _schedule_retry(self, session: Session, tasks: list[Piece]) -> None:
+    def _schedule_retry(self, session: Session, tasks: list[CommandTask]) -> None:
         self.retried += len(tasks)
         self._retry(session, tasks)
 
@@ -342,11 +344,11 @@ def _leading_replies(data: bytes, count: int) -> list[bytes]:
         return replies
 
 
-def _may_repeat(task: Piece) -> bool:
+def _may_repeat(task: CommandTask) -> bool:
     return not task.entry.flags.isdisjoint(("readonly", "idempotent"))
 
 
-def next_attempt(tasks: list[Piece], now: float) -> float | None:
+def next_attempt(tasks: list[CommandTask], now: float) -> float | None:
     """Count another attempt for the tasks. Return the seconds to wait before it, or None if all their deadlines pass first."""
     attempts = max(task.attempts for task in tasks)
     for task in tasks:
@@ -355,7 +357,7 @@ def next_attempt(tasks: list[Piece], now: float) -> float | None:
     return wait if now + wait <= max(task.sink.deadline for task in tasks) else None
 
 
-def refuse(tasks: Iterable[Piece], line: str) -> None:
+def refuse(tasks: Iterable[CommandTask], line: str) -> None:
     """Reply to all tasks with an error."""
     for task in tasks:
         task.refuse(line)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _POLL_SECONDS: Final = 0.005
 
 
-class ReplyRoom:
+class ReplyBudget:
     """Delays commands while their link is still sending the replies to earlier ones."""
 
     def __init__(self, clock: Any) -> None:

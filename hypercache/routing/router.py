@@ -21,8 +21,8 @@ from hypercache.resp.table import Part
 from hypercache.ring import NOBODY
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
-from hypercache.routing.forwarding import MOVED, Forwarding, Piece, next_attempt, refuse
-from hypercache.routing.scatter_gather import Everywhere
+from hypercache.routing.forwarding import MOVED, CommandTask, Forwarding, next_attempt, refuse
+from hypercache.routing.scatter_gather import ScatterGather
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class Router:
         self._timeout = timeout
         self.forwarding = Forwarding(link_to, self._put_off, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
         self.post = Bundles(self.forwarding, clock, timeout).post
-        self.everywhere = Everywhere(self, link_to, clock)
+        self.everywhere = ScatterGather(self, link_to, clock)
         self.ask_others = self.everywhere.ask_others
         self._seen: View | None = None
         self._owned: dict[int, bytearray | None] = {}
@@ -215,10 +215,10 @@ class Router:
     ) -> list[bytes] | bytes | None:
         """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
         if not alone and entries[0].everywhere:
-            self.everywhere.run(session, Piece(entries[0], requests[0], pending, 0))
+            self.everywhere.run(session, CommandTask(entries[0], requests[0], pending, 0))
         elif not self._route_single_key(session, entries, requests, pending):
             pairs = enumerate(zip(entries, requests, strict=True))
-            self._dispatch(session, [Piece(entry, request, pending, index) for index, (entry, request) in pairs])
+            self._dispatch(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
         return pending.settle()
 
     def _route_single_key(
@@ -315,7 +315,7 @@ class Router:
 
     # Dispatch
 
-    def _dispatch(self, session: Session, tasks: Sequence[Piece]) -> None:
+    def _dispatch(self, session: Session, tasks: Sequence[CommandTask]) -> None:
         """Send each task to its node, preserving the order per node."""
         if self.halted:
             refuse(tasks, self.halted)
@@ -326,8 +326,8 @@ class Router:
             # This node has not received the ring yet.
             self._put_off(session, list(tasks))
             return
-        here: list[Piece] = []
-        remote: dict[int, list[Piece]] = {}
+        here: list[CommandTask] = []
+        remote: dict[int, list[CommandTask]] = {}
         own = self._ring.view.own_id
         quorum = self._quorum_of(store)
         waiting: bytearray | None
@@ -338,7 +338,7 @@ class Router:
                 return
         else:
             waiting = self.waiting
-        deferred: list[Piece] = []
+        deferred: list[CommandTask] = []
         redirects = self._redirects(session)
         for task in tasks:
             entry, request = task.entry, task.request
@@ -398,14 +398,14 @@ class Router:
         """Return whether a client gets redirects instead of having its commands forwarded or split."""
         return self._redirect or session.clustered
 
-    def see_ring(self) -> None:
+    def on_ring_changed(self) -> None:
         """If the ring has changed, suspend redirects until the other nodes have had time to receive it."""
         if self._ring.view is not self._redirect_view:
             self._redirect_view, self._redirect_from = self._ring.view, self._clock.seconds() + REDIRECT_DELAY_SECONDS
 
     def _ring_has_propagated(self) -> bool:
         """Return whether the other nodes have had time to receive this ring. Before that, they would redirect a client back."""
-        self.see_ring()
+        self.on_ring_changed()
         now: float = self._clock.seconds()
         return now >= self._redirect_from
 
@@ -423,10 +423,10 @@ class Router:
     def _spread(
         self,
         session: Session,
-        task: Piece,
+        task: CommandTask,
         primaries: Sequence[int],
-        here: list[Piece],
-        remote: dict[int, list[Piece]],
+        here: list[CommandTask],
+        remote: dict[int, list[CommandTask]],
     ) -> None:
         """Split a multi-key command across the nodes that serve its keys. If an argument is missing, no part is sent."""
         if not are_whole(task.entry, len(task.request)):
@@ -446,13 +446,13 @@ class Router:
             return
         merger = _Join(session.server, task, list(parts.values()))
         for index, (node, part) in enumerate(parts.items()):
-            subtask = Piece(task.entry, part.request, merger, index)
+            subtask = CommandTask(task.entry, part.request, merger, index)
             if node == own:
                 here.append(subtask)
             else:
                 remote.setdefault(node, []).append(subtask)
 
-    def _run_here(self, session: Session, tasks: list[Piece]) -> None:
+    def _run_here(self, session: Session, tasks: list[CommandTask]) -> None:
         store: Any = session.store
         entries = [task.entry for task in tasks]
         requests = [task.request for task in tasks]
@@ -481,7 +481,7 @@ class Router:
             if call.active():
                 call.reset(0)
 
-    def _put_off(self, session: Session, tasks: list[Piece]) -> Any:
+    def _put_off(self, session: Session, tasks: list[CommandTask]) -> Any:
         """Schedule a retry and return its timer. If the deadline would pass first, fail the tasks and return None."""
         wait = next_attempt(tasks, self._clock.seconds())
         if wait is None:
@@ -558,7 +558,7 @@ class _Join:
 
     __slots__ = ("_missing", "_parts", "_piece", "_replies", "_server", "call", "deadline")
 
-    def __init__(self, server: ServerContext, task: Piece, parts: list[Part]) -> None:
+    def __init__(self, server: ServerContext, task: CommandTask, parts: list[Part]) -> None:
         self._server = server
         self._piece = task
         self._parts = parts

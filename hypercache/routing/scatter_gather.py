@@ -14,8 +14,8 @@ from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, error
 from hypercache.resp.table import Shares
-from hypercache.routing.flush import Emptying
-from hypercache.routing.forwarding import Forwarding, Piece, refuse
+from hypercache.routing.flush import OwnSlotsFlush
+from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.store import STAMP_STEP
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ _CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: n
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
-class Everywhere:
+class ScatterGather:
     """Runs commands that no single node can answer.
 
     Args:
@@ -53,7 +53,7 @@ class Everywhere:
         self.is_backlogged: Callable[[], bool] = _no_lag
         self.skew_max_ms = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
-    def run(self, session: Session, task: Piece) -> None:
+    def run(self, session: Session, task: CommandTask) -> None:
         """Run a store-wide command and deliver its reply."""
         entry, request = task.entry, task.request
         store: Any = session.store
@@ -82,7 +82,7 @@ class Everywhere:
             return
         self._run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
 
-    def _run_round(self, session: Session, task: Piece, shares: Shares, timeout: float) -> None:
+    def _run_round(self, session: Session, task: CommandTask, shares: Shares, timeout: float) -> None:
         """Query all nodes and merge their replies. Repeat if the merge requests another round, with ``timeout`` seconds each."""
 
         def on_replies(replies: list[bytes]) -> None:
@@ -114,11 +114,11 @@ class Everywhere:
             return
         sink = _Gathered(len(nodes), done, _never_local, self._clock.seconds())
         for index, node in enumerate(nodes):
-            self._forwarding.send(node, session, [Piece(entry, request, sink, index)])
+            self._forwarding.send(node, session, [CommandTask(entry, request, sink, index)])
 
     # Flushing
 
-    def _flush(self, session: Session, task: Piece, which: bytes) -> None:
+    def _flush(self, session: Session, task: CommandTask, which: bytes) -> None:
         """Flush the store on every reachable node with one stamp that is later than any stamp they have issued.
 
         No earlier write survives, and every later write, on any node, gets a later stamp.
@@ -146,18 +146,18 @@ class Everywhere:
         request = shard_queries.share_request(shard_queries.share_clock, which)
         self._gather(session, task, nodes, shard_queries.share_clock, request, clocks, task.answer)
 
-    def _flush_own_slots(self, session: Session, task: Piece, which: bytes) -> None:
+    def _flush_own_slots(self, session: Session, task: CommandTask, which: bytes) -> None:
         """Delete the keys in this node's primary slots, once it serves all of them."""
         delete = session.server.table.commands["del"]
 
         def served(replies: list[bytes]) -> None:
-            Emptying(
+            OwnSlotsFlush(
                 self._router, self._clock, self.is_backlogged, delete, shard_queries.stores_to_flush(session, which), task.answer
             )
 
         self._query_primaries(session, task, shard_queries.share_count, [], served)
 
-    def _flush_quorum_store(self, session: Session, task: Piece) -> None:
+    def _flush_quorum_store(self, session: Session, task: CommandTask) -> None:
         """Flush a quorum store through a Raft entry. The reply is sent only after every primary has applied it."""
 
         def on_committed(reply: bytes) -> None:
@@ -175,7 +175,9 @@ class Everywhere:
         view = self._router.view
         return sorted({*((view.live | view.syncing) & {view.own_id, *view.everyone()})})
 
-    def _query_primaries(self, session: Session, task: Piece, entry: Command, arguments: list[bytes], callback: Taker) -> None:
+    def _query_primaries(
+        self, session: Session, task: CommandTask, entry: Command, arguments: list[bytes], callback: Taker
+    ) -> None:
         """Query every primary about its slots. Retry after a delay if they did not all use the same ring.
 
         A Redis Cluster client queries each node itself, so it gets only this node's part.
@@ -201,7 +203,7 @@ class Everywhere:
     def _gather(
         self,
         session: Session,
-        task: Piece,
+        task: CommandTask,
         nodes: list[int],
         entry: Command,
         request: list[bytes],
@@ -219,13 +221,13 @@ class Everywhere:
 
         sink = _Gathered(len(nodes), on_replies, task.sink.call, task.sink.deadline)
         for index, node in enumerate(nodes):
-            subtask = Piece(entry, request, sink, index)
+            subtask = CommandTask(entry, request, sink, index)
             if node == self._router.view.own_id:
                 self._run_here(session, subtask)
             else:
                 self._forwarding.send(node, session, [subtask])
 
-    def _run_here(self, session: Session, task: Piece) -> None:
+    def _run_here(self, session: Session, task: CommandTask) -> None:
         """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""
         store: Any = session.store
 
@@ -271,6 +273,6 @@ def _no_lag() -> bool:
     return False
 
 
-def _give_up(session: Session, tasks: list[Piece]) -> None:
+def _give_up(session: Session, tasks: list[CommandTask]) -> None:
     """Fail the tasks. The caller that merges the replies decides whether to retry."""
     refuse(tasks, _UNREACHABLE)

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster.heartbeats import Heartbeats, cpu_load
 from hypercache.limits import REST_HEARTBEATS_COUNT
-from hypercache.net.reactor.idle import Rest
+from hypercache.net.reactor.idle import IdleDetector
 
 
 def test_a_heartbeat_needs_no_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,7 +26,7 @@ def test_a_heartbeat_needs_no_descriptor(monkeypatch: pytest.MonkeyPatch) -> Non
 def beats(*, rests: bool, silence: float, hears_more: bool) -> int:
     """Return how many heartbeats of three rounds go over a link that answers each, and may bring something else after that."""
     clock = Clock()
-    clock.rest = Rest(clock)
+    clock.rest = IdleDetector(clock)
     clock.rest.is_on = rests
     link = Mock(silence=lambda now: silence, last_heard=0, request=Mock(side_effect=lambda message: succeed(None)))
     Heartbeats(Mock(identity=Mock(node_id=1), links=lambda: [link]), clock=clock, wall=clock.seconds, interval=0.5).start()

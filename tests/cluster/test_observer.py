@@ -17,7 +17,7 @@ from hypercache.cluster_state.state import ControlState, Member, MemberState, No
 from hypercache.errors import ConfigurationError
 from hypercache.limits import VNODES_COUNT
 from hypercache.net.auth.none import NoAuthProvider
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.identity import Identity as KeptIdentity
 from hypercache.wire import NodeType, Status
 from hypercache.wire.messages import ClusterState, HashRingUpdate, NodeJoinRequest, NodeJoinResponse
@@ -253,7 +253,7 @@ def test_only_members_are_listened_to() -> None:
         def __init__(self, member: bool) -> None:
             self.member = member
 
-    for handler in (ToldHandler(ClusterState, lambda sender, message: heard.append(sender)), ToldHandler(ClusterState)):
+    for handler in (OneWayHandler(ClusterState, lambda sender, message: heard.append(sender)), OneWayHandler(ClusterState)):
         handle: Any = handler.handle
         handle(Context(member=False), message)
         handle(Context(member=True), message)

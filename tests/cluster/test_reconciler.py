@@ -25,7 +25,7 @@ from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.state import ControlState, Member, MemberState
 from hypercache.errors import OutcomeUnknownError
 from hypercache.limits import VNODES_COUNT
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.raft import Configuration, Options, ProgressState, Raft, SnapshotMeta, State
 from hypercache.wire.messages import SuspectedNode, Suspicion
 from tests.cluster.reconcilers import BEAT_SECONDS, CLUSTER, OUT_SECONDS, Net, Node
@@ -467,7 +467,7 @@ def test_what_failed_is_tried_again_at_the_next_look_and_not_before() -> None:
 
 def test_only_members_are_listened_to() -> None:
     heard: list[tuple[object, Suspicion]] = []
-    handler: Any = ToldHandler(Suspicion, lambda link, message: heard.append((link, message)))
+    handler: Any = OneWayHandler(Suspicion, lambda link, message: heard.append((link, message)))
     message = Suspicion((SuspectedNode(3),))
 
     class Context:

@@ -7,7 +7,7 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.logger import capturedLogs
 
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import EpollReactor
 from tests.net.sockets import Doors
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ async def doors() -> AsyncIterator[Doors]:
 
 
 @pytest.fixture
-def lean() -> LeanReactor:
-    return LeanReactor(reactor)
+def lean() -> EpollReactor:
+    return EpollReactor(reactor)
 
 
 @pytest.fixture

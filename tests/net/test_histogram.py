@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.net.histogram import BOUNDS_SECONDS, PERCENTILES, Latency, PlainDurations
+from hypercache.net.histogram import BOUNDS_SECONDS, PERCENTILES, Latency, PyHistogram
 
 durations = st.floats(0, 200) | st.floats(0, 1e-3) | st.sampled_from(BOUNDS_SECONDS)
 runs = st.lists(st.tuples(durations, st.integers(1, 50)), min_size=1, max_size=100)
@@ -103,7 +103,7 @@ def test_a_clock_that_is_set_back_does_not_spoil_the_figures(count: int) -> None
 
 @given(st.lists(st.tuples(durations | st.just(-1.0), st.integers(1, 50) | st.just(1 << 40)), max_size=50))
 def test_compiled_code_keeps_what_python_does(each: list[tuple[float, int]]) -> None:
-    latency, plain = recorded(each), PlainDurations()
+    latency, plain = recorded(each), PyHistogram()
     for seconds, count in each:
         plain.record(seconds, count)
     assert [getattr(latency, name) for name in plain.__slots__] == [getattr(plain, name) for name in plain.__slots__]

@@ -23,7 +23,7 @@ from tests.net.tls.remotes import PLACE, context, dial_with, logged
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 SET = b"\r\nSET fromweb 1\r\n"
 HEADERS = b"Host: 127.0.0.1:6379\r\nAccept: */*\r\n\r\n"
@@ -39,7 +39,7 @@ PAGES = {
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS"])
 @pytest_twisted.ensureDeferred
 async def test_the_door_for_clients_runs_nothing_that_a_browser_sends(
-    doors: Doors, lean: LeanReactor, tmp_path: Path, secure: bool
+    doors: Doors, lean: EpollReactor, tmp_path: Path, secure: bool
 ) -> None:
     factory = client_factory()
     files = TestAuthority(tmp_path).node(1)

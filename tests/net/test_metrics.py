@@ -11,7 +11,7 @@ from hypercache.errors import LinkLostError
 from hypercache.net.histogram import PERCENTILES, Latency
 from hypercache.net.metrics import LINK_COUNTERS, LinkCounters, MessageMetrics, Meter, links_by_state
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.peers.pending_requests import Exchanges
+from hypercache.net.peers.pending_requests import PendingRequests
 from hypercache.wire import Capability, Extension, encode_extended
 from hypercache.wire.extension import request_head
 from hypercache.wire.header import frame
@@ -149,7 +149,7 @@ def test_answers_of_one_handler_are_counted_by_their_types() -> None:
 
 @pytest.mark.parametrize("in_order", [True, False])
 def test_requests_sent_together_are_timed_until_the_last_is_answered(in_order: bool) -> None:
-    exchanges, round_trips = Exchanges(), Latency()
+    exchanges, round_trips = PendingRequests(), Latency()
     exchanges.in_order = in_order
     exchanges.expect(7, 0x33, lambda number, answer: None, 99.0, 3, round_trips=round_trips, started=10.0)
     for number, now in ((7, 10.5), (8, 11.0)):
@@ -163,7 +163,7 @@ def test_requests_sent_together_are_timed_until_the_last_is_answered(in_order: b
 
 @pytest.mark.parametrize("in_order", [True, False])
 def test_requests_that_nobody_answers_have_no_round_trip(in_order: bool) -> None:
-    exchanges, round_trips = Exchanges(), Latency()
+    exchanges, round_trips = PendingRequests(), Latency()
     exchanges.in_order = in_order
     exchanges.expect(1, 0x33, lambda number, answer: None, 11.0, 2, round_trips=round_trips, started=10.0)
     exchanges.now = 10.5
@@ -218,9 +218,9 @@ def test_a_message_whose_answer_comes_later_is_timed_when_it_is_ready(extended: 
     assert (meter.received, meter.handling.count) == (2, 2)
 
 
-def answer(exchanges: Exchanges, number: int) -> bool:
+def answer(exchanges: PendingRequests, number: int) -> bool:
     message = HeartbeatResponse(number, 0)
-    return exchanges.answer_in_order(message, message.TYPE) if exchanges.in_order else exchanges.answer(number, message)
+    return exchanges.deliver_in_order(message, message.TYPE) if exchanges.in_order else exchanges.answer(number, message)
 
 
 def test_links_are_counted_by_the_state_of_their_life_cycle() -> None:

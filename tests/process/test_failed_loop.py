@@ -21,16 +21,16 @@ pytestmark = [pytest.mark.trial, pytest.mark.process]
 FAILING_TWISTD = """
 import os
 from twisted.scripts.twistd import run
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import EpollReactor
 
-serve = LeanReactor._serve
+serve = EpollReactor._serve
 
 def serve_or_fail(self, seconds):
     if os.path.exists("fail"):
         raise MemoryError
     serve(self, seconds)
 
-LeanReactor._serve = serve_or_fail
+EpollReactor._serve = serve_or_fail
 run()
 """
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from hypercache.net.reactor.idle import Rest
+from hypercache.net.reactor.idle import IdleDetector
 from hypercache.raft import Configuration, HardState, Options, Raft, SnapshotMeta, snapshot_header
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.wire.messages import LogEntry
@@ -225,7 +225,7 @@ class Group:
         patience: float = 5.0,
     ) -> None:
         self.clock = Clock()
-        self.clock.began, self.clock.rest = 0.0, Rest(self.clock)
+        self.clock.began, self.clock.rest = 0.0, IdleDetector(self.clock)
         self.cut: set[int] = set()
         configuration = Configuration(tuple(range(1, size + 1)))
         limits = ConsensusLimits(tick=TICK_SECONDS, snapshot_after=snapshot_after, keep=keep, patience=patience)

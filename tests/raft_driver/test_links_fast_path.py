@@ -80,10 +80,10 @@ def test_requests_reach_the_driver_in_order_and_are_answered_in_any(member: Memb
     asked: list[Message] = [APPEND, LONG, VoteRequest(4, PEER, 5, 3), Propose(PEER, 1, 1, b"data"), ReadIndex(9)]
     member.hear(*enumerate(asked, 11), most=most)
     assert [(sender, message) for sender, message, _ in member.steps] == [(PEER, message) for message in asked]
-    assert member.link.answers_pending == 5
+    assert member.link.responses_pending == 5
     read = ReadIndexResponse(0, 0, 9, 4)
     said = member.say(Outbound(PEER, read, member.steps[4][2], True), Outbound(PEER, DONE, member.steps[0][2], True))
-    assert (said, member.link.answers_pending) == ([(15, read), (11, DONE)], 3)
+    assert (said, member.link.responses_pending) == ([(15, read), (11, DONE)], 3)
     meter = member.factory.metrics.meter
     assert (meter(APPEND.TYPE).received, meter(APPEND.TYPE).handling.count, meter(DONE.TYPE).sent) == (2, 1, 1)
 
@@ -129,7 +129,7 @@ def test_what_is_refused_is_answered_once(member: Member, sender: int, fault: Ex
     member.hear((1, APPEND))
     member.clock.advance(0)
     assert codes([message for _, message in member.say()]) == [code]
-    assert (member.link.usable, member.link.answers_pending, member.steps) == (stays, 0, [])
+    assert (member.link.usable, member.link.responses_pending, member.steps) == (stays, 0, [])
     member.links.stop()
     member.clock.advance(0)
     assert member.say() == []

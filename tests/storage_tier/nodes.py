@@ -147,7 +147,7 @@ class StorageNode:
         return made
 
 
-class Numbers:
+class RequestNumbers:
     def __init__(self) -> None:
         self._next = 1
 
@@ -164,7 +164,7 @@ class Link:
         self.node_id = node_id
         self.usable = True
         self.factory = self
-        self.numbers = Numbers()
+        self.numbers = RequestNumbers()
         self._open: dict[int, Any] = {}
 
     def ask_run(self, kind: int, answer: int, first: int, payloads: list[bytes], sink: Any, stream: Any = None) -> None:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.wire.events import Frame
 
 
-class Layering:
+class LayerPipeline:
     """The frame layer pipeline of one link. It is empty until the link is established, or if no layer applies."""
 
     __slots__ = ("_collected", "_link", "_stack")
@@ -65,7 +65,7 @@ class Layering:
                 link.outgoing.encode = self._encode
 
     @property
-    def is_there(self) -> bool:
+    def has_layers(self) -> bool:
         """Whether the link has any layer."""
         return self._stack is not None
 

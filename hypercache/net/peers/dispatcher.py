@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MalformedMessageError, SignatureError, WireError
-from hypercache.net.peers.handshake import HANDSHAKE_TYPES, UnspokenError
+from hypercache.net.peers.handshake import HANDSHAKE_TYPES, HelloUnsupportedError
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.peers.protocol_errors import FAULTS, Fault, unknown_type
-from hypercache.net.peers.responder import Answering
+from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
+from hypercache.net.peers.responder import Responder
 from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import PLAIN_HEAD, TraceLoopError, reply_head
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION
@@ -45,7 +45,7 @@ class Dispatcher:
         from hypercache.net.peers.context import PeerContext
 
         self._context = PeerContext
-        self.answering = Answering(link)
+        self.answering = Responder(link)
         self._link = link
         self._factory = link.factory
         self._now_ms = 0
@@ -68,7 +68,7 @@ class Dispatcher:
             if kind is tuple:
                 index = self._pass_to_layers(received, index)
                 continue
-            error = FAULTS.get(kind)
+            error = FRAME_ERRORS.get(kind)
             if error is not None:
                 frame_error = error(event)
                 self.answering.refuse(frame_error, event.extension if kind is events.UnknownType else None)
@@ -81,7 +81,7 @@ class Dispatcher:
                 )
             elif kind is events.Broken:
                 self._factory.metrics.links_broken += 1
-                link.part(event.reason)
+                link.close_after_pending(event.reason)
             elif kind is events.Extended:
                 index = self._dispatch_extended(received, index)
                 continue
@@ -115,8 +115,8 @@ class Dispatcher:
                 "a frame from {address} was changed on the way: {reason}", address=link.address, reason=str(error)
             )
         else:
-            self.answering.refuse(Fault(message_type, error.code, str(error)))
-        link.part(str(error))
+            self.answering.refuse(FrameError(message_type, error.code, str(error)))
+        link.close_after_pending(str(error))
 
     def out_of_layers(self, frames: list[Any]) -> None:
         """Decode and dispatch the frames that the layers passed up."""
@@ -150,8 +150,8 @@ class Dispatcher:
             elif message_type in self._factory.router.answers:
                 self._factory.metrics.unexpected_answers += 1
             else:
-                self.answering.refuse(Fault(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
-                link.part("it says Hello again")
+                self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
+                link.close_after_pending("it says Hello again")
             return index + 1
         if message_type == KeepAlive.TYPE:
             self._factory.metrics.meter(message_type).received += 1
@@ -186,7 +186,7 @@ class Dispatcher:
         elif link.may_be_base:
             if link.dialled and link.negotiation is not None:
                 # This is a base peer and must be redialled as one, because this attempt expects a response to Hello.
-                link.negotiation.fail(UnspokenError("it speaks before it has answered Hello"))
+                link.negotiation.fail(HelloUnsupportedError("it speaks before it has answered Hello"))
                 return False
             link.become_base()
             return True
@@ -197,10 +197,10 @@ class Dispatcher:
                 self._served_unauthenticated = True
                 return True
             refusal = "it does not authenticate, and must"
-        self.answering.refuse(Fault(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
+        self.answering.refuse(FrameError(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
         self._factory.metrics.auth_failures += 1
         self._factory.reports.error("{address} is refused: {reason}", address=link.address, reason=refusal)
-        link.part(refusal)
+        link.close_after_pending(refusal)
         return False
 
     def _dispatch_requests(self, received: list[Any], index: int, cls: type[Message], handler: Any) -> int:
@@ -242,13 +242,13 @@ class Dispatcher:
     def _handler(self, message_type: int, extension: Extension | None) -> Any | None:
         """Return the handler for a type. If there is none or the peer is not authorized, send an error and return None."""
         handler = self._factory.router.handler_for(message_type)
-        error: Fault | None = None
+        error: FrameError | None = None
         if message_type in _RAFT and not self._link.member:
-            error = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
+            error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
         elif handler is None:
             error = unknown_type(message_type)
         elif handler.requires_auth and not self._link.decoder.authenticated:
-            error = Fault(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
+            error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
         if error is not None:
             self._factory.metrics.meter(message_type).received += 1
             self.answering.refuse(error, extension)
@@ -259,7 +259,7 @@ class Dispatcher:
         """Deliver consecutive responses of one type. Unexpected responses are dropped and counted."""
         start = index
         message_type = cls.TYPE
-        response = self._link.exchanges.answer_in_order
+        response = self._link.exchanges.deliver_in_order
         dropped = 0
         while index < len(received) and not self._link.ended:
             message = received[index]
@@ -285,7 +285,7 @@ class Dispatcher:
                 self._factory.reports.warn("{address} reports: {text}", address=self._link.address, text=response.message)
                 return
             response_type = 0
-        if not self._link.exchanges.answer_in_order(response, response_type):
+        if not self._link.exchanges.deliver_in_order(response, response_type):
             metrics.unexpected_answers += 1
 
     # Extended peers
@@ -344,7 +344,7 @@ class Dispatcher:
                     response = factory.tracer.serve(handler.handle, context, message)
             except TraceLoopError as loop:
                 # The request has already passed through this node. Reject it, but keep the link.
-                answering.refuse(Fault(cls.TYPE, loop.code, f"malformed message: {loop}"), extension)
+                answering.refuse(FrameError(cls.TYPE, loop.code, f"malformed message: {loop}"), extension)
                 response = None
             except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
                 response = answering.internal_error(cls.TYPE, extension=extension)
@@ -386,17 +386,17 @@ class Dispatcher:
             # From here on the fragment counts against the reassembly budget that all links share.
             stream.consumed(event.size)
         try:
-            complete = link.arrivals.take(event)
+            complete = link.reassembler.take(event)
         except BusyError as error:
             if extension.reply and extension.exchange is not None:
                 # The request may have been executed; only its response does not fit.
                 link.exchanges.refuse(extension.exchange, DeadlineError(str(error)))
             else:
-                self.answering.refuse(Fault(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
+                self.answering.refuse(FrameError(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
         except MalformedMessageError as error:
             self._factory.metrics.links_broken += 1
-            self.answering.refuse(Fault(event.type, error.code, f"malformed message: {error}"), extension)
-            link.part(str(error))
+            self.answering.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)
+            link.close_after_pending(str(error))
         else:
             if complete is not None:
                 self._dispatch_extended([complete], 0)
@@ -407,7 +407,7 @@ class Dispatcher:
         stream = self._link.streams.arrived(extension.stream, event.size)
         if stream is None:
             if extension.exchange is not None:
-                error = Fault(message.TYPE, ErrorCode.RATE_LIMITED, "its stream is over, or was not taken")
+                error = FrameError(message.TYPE, ErrorCode.RATE_LIMITED, "its stream is over, or was not taken")
                 self.answering.refuse(error, extension)
             return None
         return None if stream.received(message, event.size) else stream
@@ -422,13 +422,13 @@ class Dispatcher:
         elif message_type in self._factory.router.answers:
             self._factory.metrics.unexpected_answers += 1
         elif message_type != KeepAlive.TYPE:
-            self.answering.refuse(Fault(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
-            self._link.part("it says Hello again")
+            self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
+            self._link.close_after_pending("it says Hello again")
 
     def _control(self, message: Message) -> None:
         if isinstance(message, WindowUpdate):
             self._link.streams.credited(message)
         elif isinstance(message, StreamReset):
-            self._link.streams.was_reset(message)
+            self._link.streams.reset_received(message)
         elif isinstance(message, Goodbye):
-            self._link.farewell.heard(message)
+            self._link.shutdown.heard(message)

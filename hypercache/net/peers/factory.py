@@ -21,15 +21,15 @@ from hypercache.limits import (
     REQUEST_TIMEOUT_SECONDS,
     STREAMS_MAX_COUNT,
 )
-from hypercache.net.log_limiter import FloodGate
+from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.peers.context import PeerContext
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.peers.pending_requests import Numbers
+from hypercache.net.peers.pending_requests import RequestNumbers
 from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.peers.receive_budget import ReceiveBudget
 from hypercache.net.peers.write_queue import BatchLimits
-from hypercache.net.reactor.periodic import Duty
-from hypercache.net.streams.fragments import HeldParts
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.wire import Decoder
 from hypercache.wire.messages import KeepAlive
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.peers.handler_registry import Router
-    from hypercache.net.peers.handshake import Terms
+    from hypercache.net.peers.handshake import HandshakePolicy
     from hypercache.net.tracing import Tracer
     from hypercache.wire import Message
 
@@ -82,7 +82,7 @@ class PeerFactory(Factory):
         parts: the reassembly budget for fragmented messages, shared by all links.
         reports: rate-limited log for errors that any peer can trigger.
         links: the open links, oldest first.
-        before_answers: called when a read has been fully dispatched, before its responses are written.
+        before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
         last_answer: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
@@ -108,14 +108,14 @@ class PeerFactory(Factory):
         self.clock = clock
         self.wall = wall
         self.layers = sorted(layers, key=lambda layer: layer.order)
-        self.terms: Terms | None = None
+        self.terms: HandshakePolicy | None = None
         self.accepting = True
         self.tracer: Tracer | None = None
-        self.numbers = Numbers()
-        self.parts = HeldParts()
-        self.reports = FloodGate(_log, clock, "faults of peers")
+        self.numbers = RequestNumbers()
+        self.parts = ReassemblyBudget()
+        self.reports = LogLimiter(_log, clock, "faults of peers")
         self.links: dict[PeerLink, None] = {}
-        self.before_answers: Callable[[], None] = _nothing
+        self.before_responses: Callable[[], None] = _nothing
         self.after_read: Callable[[], None] = _nothing
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
@@ -123,7 +123,7 @@ class PeerFactory(Factory):
         self.last_answer: Message = KeepAlive()
         self.last_frame = b""
         # Check timeouts only after the next poll: if this node stalled, data that arrived in time is still in the sockets.
-        self._sweep = Duty(lambda: clock.callLater(0, self._check_timeouts), clock)
+        self._sweep = PeriodicTask(lambda: clock.callLater(0, self._check_timeouts), clock)
 
     def logPrefix(self) -> str:
         """Return the port's name for log lines."""

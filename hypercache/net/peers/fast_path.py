@@ -17,19 +17,19 @@ from hypercache.changes.apply import DONE
 from hypercache.core import COMPILED
 from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.peers.pending_requests import Run, report_sink
+from hypercache.net.peers.pending_requests import RequestBatch, report_sink
 from hypercache.net.reactor.direct_send import DirectSend
 from hypercache.wire import Extension
 from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.net.peers.responder import Answering
+    from hypercache.net.peers.responder import Responder
 
 _log = Logger()
 
 
-class Taking:
+class FastPath:
     """The interface through which the compiled core accesses a link.
 
     Attributes:
@@ -40,13 +40,13 @@ class Taking:
 
     REPLY: Final = CommandReply
     TAKEN: Final = DONE
-    RUN: Final = Run
+    RUN: Final = RequestBatch
 
     __slots__ = ("_decoder", "_door", "_factory", "answering", "line", "peer")
 
     sink_failed = staticmethod(report_sink)
 
-    def __init__(self, link: PeerLink, answering: Answering) -> None:
+    def __init__(self, link: PeerLink, answering: Responder) -> None:
         from hypercache.core._compiled import PeerLine
 
         self.peer = link
@@ -97,9 +97,9 @@ class Taking:
             return
         self.answering.reply_later(answer, message_type, extension, None)
         if self.answering.pending >= PENDING_ANSWERS_MAX_COUNT:
-            self.peer.steer_reading()
+            self.peer.update_reading()
 
 
-def taking_for(link: PeerLink, answering: Answering) -> Taking | None:
+def fast_path_for(link: PeerLink, answering: Responder) -> FastPath | None:
     """Return the fast path for a link, or None without the compiled core."""
-    return Taking(link, answering) if COMPILED else None
+    return FastPath(link, answering) if COMPILED else None

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 @implementer(IMessageHandler)
-class ToldHandler:
+class OneWayHandler:
     """Passes each message of one type, with its link, to callbacks. Messages from non-members are ignored."""
 
     requires_auth = True

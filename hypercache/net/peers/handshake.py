@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 HANDSHAKE_TYPES: Final = frozenset((Hello.TYPE, HelloReply.TYPE, AuthProof.TYPE, AuthResult.TYPE))
 
 
-class UnspokenError(PassingError):
+class HelloUnsupportedError(PassingError):
     """The peer does not support Hello, so it is a base peer."""
 
 
-class Terms(Protocol):
+class HandshakePolicy(Protocol):
     """Decides which peers may link with this node. Implemented by the cluster membership.
 
     Attributes:
@@ -72,7 +72,7 @@ class Negotiation:
         "_reply_frame",
     )
 
-    def __init__(self, link: PeerLink, policy: Terms) -> None:
+    def __init__(self, link: PeerLink, policy: HandshakePolicy) -> None:
         self._link = link
         self._policy = policy
         self._hello: Any = None
@@ -100,8 +100,8 @@ class Negotiation:
         """Send Hello on an outgoing link.
 
         Returns:
-            A Deferred that fires when the link is connected. It fails with `UnspokenError` if the peer does not support Hello, and
-            with `LinkLostError` or `AuthenticationError` if the handshake fails.
+            A Deferred that fires when the link is connected. It fails with `HelloUnsupportedError` if the peer does not support
+            Hello, and with `LinkLostError` or `AuthenticationError` if the handshake fails.
         """
         self._outcome = Deferred()
         self._hello = self._policy.hello(Hello, self._policy.provider.key_id())
@@ -130,7 +130,7 @@ class Negotiation:
         if self._link.state is LinkState.AUTHENTICATING or error.error_code == ErrorCode.NOT_AUTHORIZED:
             self.fail(AuthenticationError(f"the peer refuses to authenticate this node (0x{error.error_code:04x})"))
         elif error.error_code == ErrorCode.UNKNOWN_MESSAGE_TYPE:
-            self.fail(UnspokenError("it does not know Hello"))
+            self.fail(HelloUnsupportedError("it does not know Hello"))
         else:
             self.fail(LinkLostError(f"it answers Hello with the error 0x{error.error_code:04x}: {error.message}"))
 
@@ -139,7 +139,7 @@ class Negotiation:
         if self._link.state is LinkState.AUTHENTICATING:
             self.fail(AuthenticationError("it did not authenticate in time"))
         elif self._link.dialled and self._outcome is not None:
-            self.fail(UnspokenError("it did not answer Hello"))
+            self.fail(HelloUnsupportedError("it did not answer Hello"))
         else:
             self.fail(LinkLostError("it did not say Hello in time"))
 
@@ -155,7 +155,7 @@ class Negotiation:
     def lost(self, reason: str) -> None:
         """Fail the handshake because the connection was lost."""
         if self._reply is None:
-            self._fire_outcome(UnspokenError(f"it closed the connection at Hello: {reason}"))
+            self._fire_outcome(HelloUnsupportedError(f"it closed the connection at Hello: {reason}"))
         else:
             self._fire_outcome(PassingError(f"the connection was closed during the handshake: {reason}"))
 
@@ -196,8 +196,8 @@ class Negotiation:
     def _refuse(self, reason: str, response: Message) -> None:
         """Reject the peer without giving the reason, and after a delay that slows down key guessing."""
         link = self._link
-        link.deafen()
-        link.put_off_deadline(self._policy.failure_delay)
+        link.stop_reading()
+        link.extend_deadline(self._policy.failure_delay)
         link.factory.clock.callLater(self._policy.failure_delay, self._send_rejection, reason, response)
 
     def _send_rejection(self, reason: str, response: Message) -> None:
@@ -276,6 +276,6 @@ class Negotiation:
             outcome.errback(error)
 
 
-def speaks_ours(greeting: Hello | HelloReply) -> bool:
+def supports_our_version(greeting: Hello | HelloReply) -> bool:
     """Return whether the peer supports this node's protocol version."""
     return greeting.lowest_version <= HIGHEST_VERSION <= greeting.highest_version

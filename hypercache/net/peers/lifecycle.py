@@ -49,7 +49,7 @@ class LifeCycle(Protocol):
         """The connection was lost or could not be established."""
 
 
-class Entered(Protocol):
+class StateObserver(Protocol):
     """Observer of a link's state changes."""
 
     def entered(self, state: LinkState) -> None:
@@ -111,7 +111,7 @@ def _entering(state: LinkState) -> Callable[[LifeCycle, _Core], None]:
 _machine: Final = _build()
 
 
-def life_cycle(link: Entered) -> LifeCycle:
+def life_cycle(link: StateObserver) -> LifeCycle:
     """Create the state machine of a link, in state DISCONNECTED."""
     return _machine(_Core(link.entered))
 

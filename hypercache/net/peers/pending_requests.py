@@ -32,7 +32,7 @@ NUMBER_MAX: Final = (1 << 32) - 1
 _log = Logger()
 
 
-class Numbers:
+class RequestNumbers:
     """Allocates request numbers. All links of a node share one allocator, so that a request can move to another link.
 
     Numbers wrap around after `NUMBER_MAX`; 0 is never used.
@@ -55,7 +55,7 @@ class Numbers:
         return first
 
 
-class Run(msgspec.Struct):
+class RequestBatch(msgspec.Struct):
     """Consecutively numbered requests with the same response type and callback."""
 
     answer_type: int
@@ -68,7 +68,7 @@ class Run(msgspec.Struct):
     answered: int = 0
 
 
-class Exchanges:
+class PendingRequests:
     """The pending requests of one link.
 
     Attributes:
@@ -83,8 +83,8 @@ class Exchanges:
     def __init__(self) -> None:
         self.in_order = True
         self.now = 0.0
-        self._batches: deque[Run] = deque()
-        self.numbered: dict[int, Run] = {}
+        self._batches: deque[RequestBatch] = deque()
+        self.numbered: dict[int, RequestBatch] = {}
         # The number of pending requests in `_batches`.
         self._waiting = 0
         self.earliest = inf
@@ -126,7 +126,7 @@ class Exchanges:
         last = first + count - 1
         if not self.in_order and not self.numbered.keys().isdisjoint(range(first, last + 1)):
             raise BusyError(f"a request numbered {first} to {last} is not answered yet")
-        batch = Run(response_type, sink, deadline, first, count, round_trips, started)
+        batch = RequestBatch(response_type, sink, deadline, first, count, round_trips, started)
         if deadline < self.earliest:
             self.earliest = deadline
         if self.in_order:
@@ -182,7 +182,7 @@ class Exchanges:
         """Return whether the oldest in-order request expects a response of this type."""
         return bool(self._batches) and self._batches[0].answer_type == response_type
 
-    def answer_in_order(self, message: Message, response_type: int) -> bool:
+    def deliver_in_order(self, message: Message, response_type: int) -> bool:
         """Deliver a response or an error from a peer that responds in order.
 
         Args:
@@ -240,7 +240,7 @@ class Exchanges:
         """Fail all pending requests and reject new ones, because the link is lost."""
         self._fail_all(str(error), lambda batch: error)
 
-    def _fail_all(self, reason: str, error_for: Callable[[Run], RequestError]) -> None:
+    def _fail_all(self, reason: str, error_for: Callable[[RequestBatch], RequestError]) -> None:
         self._closed_reason = self._closed_reason or reason
         numbered = self.numbered.copy()
         self.numbered.clear()

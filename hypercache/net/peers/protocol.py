@@ -25,16 +25,16 @@ from hypercache.limits import (
     TRANSFER_MIN_BYTES,
 )
 from hypercache.net.addresses import RelayedAddress
-from hypercache.net.layers.pipeline import Layering
+from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers.dispatcher import Dispatcher
-from hypercache.net.peers.fast_path import Taking, taking_for
+from hypercache.net.peers.fast_path import FastPath, fast_path_for
 from hypercache.net.peers.handshake import Negotiation
 from hypercache.net.peers.lifecycle import LinkState, life_cycle
-from hypercache.net.peers.receive_budget import Unfinished
+from hypercache.net.peers.receive_budget import PartialFrame
 from hypercache.net.peers.sender import SendingLink
-from hypercache.net.peers.shutdown import Farewell
-from hypercache.net.peers.write_queue import Outgoing, encode_frames
-from hypercache.net.streams.fragments import Arrivals
+from hypercache.net.peers.shutdown import GracefulShutdown
+from hypercache.net.peers.write_queue import WriteQueue, encode_frames
+from hypercache.net.streams.fragments import Reassembler
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class Meant(msgspec.Struct, frozen=True):
+class ExpectedPeer(msgspec.Struct, frozen=True):
     """The peer that an outgoing link was dialled to reach.
 
     Attributes:
@@ -80,8 +80,8 @@ class PeerLink(SendingLink):
         expires: when the link's credentials expire, in Unix seconds.
         last_heard: reactor time of the last read.
         layering: the pipeline of frame layers.
-        farewell: the graceful shutdown of the link.
-        arrivals: reassembles fragmented messages.
+        shutdown: the graceful shutdown of the link.
+        reassembler: reassembles fragmented messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
         reading: the socket is being read. False while back pressure pauses reading.
         ended: received frames are no longer handled.
@@ -93,7 +93,7 @@ class PeerLink(SendingLink):
         self.decoder = factory.decoder()
         self.machine = life_cycle(self)
         self.secure = self.secured = False
-        self.meant: Meant | None = None
+        self.meant: ExpectedPeer | None = None
         self.member = False
         self.node_id = self.boot = self.relay = 0
         self.greeting: Hello | HelloReply | None = None
@@ -104,8 +104,8 @@ class PeerLink(SendingLink):
         self.ended = False
         self.ending = ""
         self.negotiation: Negotiation | None = None
-        self.layering = Layering(self)
-        self.farewell = Farewell(self)
+        self.layering = LayerPipeline(self)
+        self.shutdown = GracefulShutdown(self)
         # Like `ended`, but nothing more is sent either.
         self._closed = False
         self._close_when_idle = False
@@ -113,13 +113,13 @@ class PeerLink(SendingLink):
         self._first_read = True
         self.reading = True
         self._pauses = 0
-        self._partial_frame = Unfinished(factory.budget, factory.settings.frame_timeout)
+        self._partial_frame = PartialFrame(factory.budget, factory.settings.frame_timeout)
         self._lost_waiters: list[Deferred[None]] = []
         self._tls_waiters: list[Deferred[None]] = []
-        self.arrivals = Arrivals(self)
+        self.reassembler = Reassembler(self)
         self._dispatcher = Dispatcher(self)
         # The compiled receive path, which sees frames first; None if the link cannot use it.
-        self._taking: Taking | None = None
+        self._taking: FastPath | None = None
         self.sealer: Sealer | None = None
         self.unsealer: Unsealer | None = None
 
@@ -139,7 +139,7 @@ class PeerLink(SendingLink):
         factory = self.factory
         # TLS guarantees that every byte came from the peer, so garbage is an error and is not skipped.
         self.secure = self.decoder.strict = ISSLTransport.providedBy(transport)
-        self.outgoing = Outgoing(
+        self.outgoing = WriteQueue(
             transport,
             clock=factory.clock,
             address=self.address,
@@ -235,8 +235,8 @@ class PeerLink(SendingLink):
         self.machine.trust()
 
     def _enable_fast_path(self) -> None:
-        if not self.layering.is_there:
-            self._taking = taking_for(self, self._dispatcher.answering)
+        if not self.layering.has_layers:
+            self._taking = fast_path_for(self, self._dispatcher.answering)
         if self._taking is not None and self.extended:
             self.line = self._taking.line
 
@@ -256,13 +256,13 @@ class PeerLink(SendingLink):
         self._deadline = self.factory.clock.seconds() + limits.get(state, inf)
         self.factory.changed(self)
 
-    def put_off_deadline(self, seconds: float) -> None:
+    def extend_deadline(self, seconds: float) -> None:
         """Extend the timeout of the current state."""
         self._deadline += seconds
 
     def retire(self, reason: str, code: int = ErrorCode.SHUTTING_DOWN) -> None:
         """Shut the link down gracefully (see `hypercache.net.peers.shutdown`)."""
-        self.farewell.begin(code, reason)
+        self.shutdown.begin(code, reason)
 
     def lose(self, reason: str, *, fault: bool = False) -> None:
         """Flush the write queue and close the link.
@@ -321,7 +321,7 @@ class PeerLink(SendingLink):
             self.negotiation.lost(self.ending)
         self.exchanges.fail(LinkLostError(f"the link to {self.address} was lost before it answered"))
         self.streams.lost()
-        self.arrivals.lost()
+        self.reassembler.lost()
         self._stop_producers()
         unsecured, self._tls_waiters = self._tls_waiters, []
         for waiter in unsecured:
@@ -331,7 +331,7 @@ class PeerLink(SendingLink):
             waiter.callback(None)
 
     def _on_capacity_changed(self) -> None:
-        self.steer_reading()
+        self.update_reading()
         self._tell_producers()
 
     def _on_overflow(self) -> None:
@@ -387,7 +387,7 @@ class PeerLink(SendingLink):
             while decoder.stopped and not self.ended:
                 decoded = decoder.feed(b"" if self.unsealer is None else self.unsealer.open(decoder.take_buffered()))
                 self._dispatcher.dispatch(decoded, now_ms)
-            factory.before_answers()
+            factory.before_responses()
         finally:
             outgoing.batching = False
         # Queue the resulting changes now, so that they are written together with the responses.
@@ -396,9 +396,9 @@ class PeerLink(SendingLink):
         if decoder.pending_bytes or self._partial_frame.held:
             self.note_unfinished(decoder.pending_bytes, decoder.awaited_bytes, progress=bool(decoded))
         if self._dispatcher.pending >= PENDING_ANSWERS_MAX_COUNT or outgoing.waiting_bytes or self._pauses:
-            self.steer_reading()
-        if self.farewell.begun:
-            self.farewell.check()
+            self.update_reading()
+        if self.shutdown.begun:
+            self.shutdown.check()
 
     def note_unfinished(self, buffered: int, awaited: int, *, progress: bool) -> None:
         """Charge the buffered partial frame to the receive budget, and close the link if the budget is exceeded."""
@@ -420,30 +420,30 @@ class PeerLink(SendingLink):
     # Flow control and closing
 
     @property
-    def answers_pending(self) -> int:
+    def responses_pending(self) -> int:
         """The number of the peer's requests that still await a response."""
         return self._dispatcher.pending
 
     def pause_reading(self) -> None:
         """Pause reading. Calls nest: each needs a matching `resume_reading`."""
         self._pauses += 1
-        self.steer_reading()
+        self.update_reading()
 
     def resume_reading(self) -> None:
         """Undo one `pause_reading`."""
         self._pauses -= 1
-        self.steer_reading()
+        self.update_reading()
 
     def answered(self) -> None:
         """Resume reading or finish closing, now that a deferred response has been sent."""
         if self._close_when_idle and not self._dispatcher.pending:
             self.lose(self.ending)
         elif not self.reading:
-            self.steer_reading()
-        if self.farewell.begun:
-            self.farewell.check()
+            self.update_reading()
+        if self.shutdown.begun:
+            self.shutdown.check()
 
-    def steer_reading(self) -> None:
+    def update_reading(self) -> None:
         """Apply back pressure: pause reading while too many responses are pending or the peer is not reading them."""
         if not self.connected_now or self.ended:
             return
@@ -469,14 +469,14 @@ class PeerLink(SendingLink):
         silent: float = now - max(self.last_heard, self.outgoing.moved)
         return silent
 
-    def deafen(self) -> None:
+    def stop_reading(self) -> None:
         """Stop reading and handling frames permanently."""
         self.ended = True
         if self.reading:
             self.reading = False
             self.transport.pauseProducing()
 
-    def part(self, reason: str) -> None:
+    def close_after_pending(self, reason: str) -> None:
         """Stop reading after an error, and close once the earlier requests have their responses or the linger time ends."""
         self.ending = self.ending or reason
         if not self._dispatcher.pending:
@@ -484,7 +484,7 @@ class PeerLink(SendingLink):
             return
         self._close_when_idle = True
         self.machine.fail()
-        self.deafen()
+        self.stop_reading()
 
     def check_time(self, now: float, wall: float) -> None:
         """Enforce the link's timeouts, and renew credentials that expire soon.
@@ -502,7 +502,7 @@ class PeerLink(SendingLink):
                 self.factory.renew(self)
             elif not self.member and self.silence(now) > self.factory.settings.idle_timeout:
                 self.retire("it was silent for too long")
-        self.arrivals.check_time(now)
+        self.reassembler.check_time(now)
         late = self.exchanges.expire(now)
         if late:
             self.factory.metrics.deadlines_missed += late

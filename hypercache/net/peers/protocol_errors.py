@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Fault(msgspec.Struct, frozen=True):
+class FrameError(msgspec.Struct, frozen=True):
     """An error in a frame that a peer sent.
 
     Attributes:
@@ -24,7 +24,7 @@ class Fault(msgspec.Struct, frozen=True):
         code: the error code.
         text: the error message.
         extra: the error's numeric detail (wire-protocol.md, section 1).
-        takes_turn: the error is the response to a request and is sent in response order. If False, it is sent immediately.
+        in_order: the error is the response to a request and is sent in response order. If False, it is sent immediately.
         exchange: the request number; None if the frame had none.
         retry_after_ms: how long the peer should wait before retrying; 0 if unspecified.
         stream: the stream that the frame arrived on; 0 for none.
@@ -35,7 +35,7 @@ class Fault(msgspec.Struct, frozen=True):
     code: int
     text: str
     extra: int = 0
-    takes_turn: bool = True
+    in_order: bool = True
     exchange: int | None = None
     retry_after_ms: int = 0
     stream: int = 0
@@ -56,26 +56,26 @@ class Fault(msgspec.Struct, frozen=True):
         return GenericError(ErrorCode.INTERNAL_ERROR if is_extended_code and not extended else self.code, self.extra, self.text)
 
 
-def unknown_type(message_type: int) -> Fault:
+def unknown_type(message_type: int) -> FrameError:
     """Return the error for a message type without a handler."""
-    return Fault(message_type, ErrorCode.UNKNOWN_MESSAGE_TYPE, f"unknown message type 0x{message_type:02x}", message_type)
+    return FrameError(message_type, ErrorCode.UNKNOWN_MESSAGE_TYPE, f"unknown message type 0x{message_type:02x}", message_type)
 
 
-def _unknown(event: events.UnknownType) -> Fault:
+def _unknown(event: events.UnknownType) -> FrameError:
     error = unknown_type(event.type)
     if event.extension is None:
         return error
     return msgspec.structs.replace(error, exchange=event.extension.exchange, stream=event.extension.stream, size=event.size)
 
 
-def _malformed(event: events.Malformed) -> Fault:
+def _malformed(event: events.Malformed) -> FrameError:
     text = f"malformed message: {event.reason}"
-    return Fault(event.type, ErrorCode.MALFORMED_MESSAGE, text, exchange=event.exchange, stream=event.stream, size=event.size)
+    return FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, text, exchange=event.exchange, stream=event.stream, size=event.size)
 
 
-def _refused(event: RefusedFrame) -> Fault:
+def _refused(event: RefusedFrame) -> FrameError:
     message_type, payload = event.frame
-    return Fault(
+    return FrameError(
         message_type,
         event.code,
         event.text,
@@ -86,21 +86,21 @@ def _refused(event: RefusedFrame) -> Fault:
     )
 
 
-def _version(event: events.BadVersion) -> Fault:
+def _version(event: events.BadVersion) -> FrameError:
     text = f"version {event.version} is not spoken here"
-    return Fault(event.type, ErrorCode.INVALID_VERSION, text, HIGHEST_VERSION, takes_turn=False)
+    return FrameError(event.type, ErrorCode.INVALID_VERSION, text, HIGHEST_VERSION, in_order=False)
 
 
-def _checksum(event: events.BadChecksum) -> Fault:
-    return Fault(event.type, ErrorCode.CHECKSUM_MISMATCH, "checksum mismatch", event.computed, takes_turn=False)
+def _checksum(event: events.BadChecksum) -> FrameError:
+    return FrameError(event.type, ErrorCode.CHECKSUM_MISMATCH, "checksum mismatch", event.computed, in_order=False)
 
 
-def _large(event: events.TooLarge) -> Fault:
+def _large(event: events.TooLarge) -> FrameError:
     text = f"a payload of {event.length} bytes exceeds the limit of {event.limit}"
-    return Fault(event.type, ErrorCode.MESSAGE_TOO_LARGE, text, event.limit, takes_turn=False)
+    return FrameError(event.type, ErrorCode.MESSAGE_TOO_LARGE, text, event.limit, in_order=False)
 
 
-FAULTS: Final[dict[type[Any], Callable[[Any], Fault]]] = {
+FRAME_ERRORS: Final[dict[type[Any], Callable[[Any], FrameError]]] = {
     events.UnknownType: _unknown,
     events.Malformed: _malformed,
     events.BadVersion: _version,
@@ -108,4 +108,4 @@ FAULTS: Final[dict[type[Any], Callable[[Any], Fault]]] = {
     events.TooLarge: _large,
     RefusedFrame: _refused,
 }
-"""Converts each of the decoder's error events to a `Fault`."""
+"""Converts each of the decoder's error events to a `FrameError`."""

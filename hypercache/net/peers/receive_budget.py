@@ -17,7 +17,7 @@ class ReceiveBudget:
         self.held = 0
 
 
-class Unfinished:
+class PartialFrame:
     """Tracks the size and age of one link's partially received frame.
 
     Args:

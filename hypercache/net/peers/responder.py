@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import MessageTooLargeError, RequestError
-from hypercache.net.peers.response_order import Turn, Turns
+from hypercache.net.peers.response_order import ResponseOrder, ResponseSlot
 from hypercache.wire import ErrorCode, Extension, More
 from hypercache.wire.extension import PLAIN_HEAD, REPLY_HEAD_BYTES, encode_extension, reply_head
 from hypercache.wire.messages import GenericError, KeepAlive
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.net.peers.protocol_errors import Fault
+    from hypercache.net.peers.protocol_errors import FrameError
     from hypercache.wire import Message
 
 _log = Logger()
 
 
-class Answering:
+class Responder:
     """Encodes and sends the responses of one link.
 
     Attributes:
@@ -40,7 +40,7 @@ class Answering:
     __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "turns")
 
     def __init__(self, link: PeerLink) -> None:
-        self.turns = Turns(link.put)
+        self.turns = ResponseOrder(link.put)
         self._link = link
         self._factory = link.factory
         self.last_payload_of: Message = KeepAlive()
@@ -79,7 +79,7 @@ class Answering:
     def _failed(self, failure: Failure, message_type: int) -> bytes:
         return self._encoded(self.internal_error(message_type, failure))
 
-    def _fill_slot(self, frame: bytes, slot: Turn, message_type: int, started: float) -> None:
+    def _fill_slot(self, frame: bytes, slot: ResponseSlot, message_type: int, started: float) -> None:
         self._factory.metrics.meter(message_type).took(time.perf_counter() - started)
         self.turns.fill(slot, frame)
         self._link.answered()
@@ -157,7 +157,7 @@ class Answering:
         self._factory.metrics.meter(message_type).errors += 1
         return GenericError(ErrorCode.INTERNAL_ERROR, 0, f"internal error, reference {reference}{traced}")
 
-    def refuse(self, error: Fault, extension: Extension | None = None) -> None:
+    def refuse(self, error: FrameError, extension: Extension | None = None) -> None:
         """Send an error for an invalid frame, unless that frame was itself an error or a response."""
         link = self._link
         meter = self._factory.metrics.meter(error.message_type)
@@ -173,7 +173,7 @@ class Answering:
             link.put_frame(response.TYPE, encode_extension(full, response.encode_payload()))
             return
         frame = self._encoded(error.answer(extended=False))
-        if error.takes_turn:
+        if error.in_order:
             self.turns.take(frame)
         else:
             link.put(frame)

@@ -11,13 +11,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Turn(msgspec.Struct):
+class ResponseSlot(msgspec.Struct):
     """A position in the response queue. ``frame`` is None until the response is ready, and empty if there is none."""
 
     frame: bytes | None = None
 
 
-class Turns:
+class ResponseOrder:
     """Queues responses that follow one that is not ready.
 
     Args:
@@ -28,7 +28,7 @@ class Turns:
 
     def __init__(self, put: Callable[[bytes], None]) -> None:
         self._put = put
-        self.row: deque[Turn] = deque()
+        self.row: deque[ResponseSlot] = deque()
 
     def __len__(self) -> int:
         return len(self.row)
@@ -36,17 +36,17 @@ class Turns:
     def take(self, frame: bytes) -> None:
         """Send a ready response, or queue it if an earlier one is pending."""
         if self.row:
-            self.row.append(Turn(frame))
+            self.row.append(ResponseSlot(frame))
         else:
             self._put(frame)
 
-    def hold(self) -> Turn:
+    def hold(self) -> ResponseSlot:
         """Reserve a slot for a deferred response."""
-        slot = Turn()
+        slot = ResponseSlot()
         self.row.append(slot)
         return slot
 
-    def fill(self, slot: Turn, frame: bytes) -> None:
+    def fill(self, slot: ResponseSlot, frame: bytes) -> None:
         """Fill a reserved slot, and send the responses that it was blocking."""
         slot.frame = frame
         queue = self.row

@@ -10,10 +10,10 @@ from twisted.internet.protocol import Protocol
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYTES, TRANSFER_PART_BYTES
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.peers.pending_requests import Exchanges, Sink, sink_of
-from hypercache.net.peers.value_references import KeptCommands
-from hypercache.net.peers.write_queue import Outgoing, encode_frames
-from hypercache.net.streams.fragments import Departures, transfer_seconds
+from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
+from hypercache.net.peers.value_references import RetainedCommands
+from hypercache.net.peers.write_queue import WriteQueue, encode_frames
+from hypercache.net.streams.fragments import Fragmenter, transfer_seconds
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
@@ -52,7 +52,7 @@ class SendingLink(Protocol):
     """
 
     transport: Any
-    outgoing: Outgoing
+    outgoing: WriteQueue
 
     def __init__(self, factory: PeerFactory, *, dialled: bool) -> None:
         self.factory = factory
@@ -64,7 +64,7 @@ class SendingLink(Protocol):
         self.address = "?"
         self.connected_now = False
         self.longest: tuple[int, ...] = length_limits(factory.settings.max_frame)
-        self.exchanges = Exchanges()
+        self.exchanges = PendingRequests()
         self.streams = Streams(
             dialled=dialled,
             most=factory.settings.streams_max,
@@ -72,8 +72,8 @@ class SendingLink(Protocol):
             send_urgent=self._send_urgent,
             stir=self._schedule_flush,
         )
-        self.departures = Departures(self)
-        self.kept = KeptCommands(self)
+        self.departures = Fragmenter(self)
+        self.kept = RetainedCommands(self)
         self.line: Any = None
         # Producers to pause while the peer is not reading.
         self._producers: list[Any] = []
@@ -171,7 +171,7 @@ class SendingLink(Protocol):
             BusyError: too many requests are pending.
             MessageTooLargeError: the message exceeds the peer's limit.
         """
-        self.check_room()
+        self.check_can_request()
         factory = self.factory
         number: int = factory.numbers.take(1)
         if timeout is None:
@@ -255,20 +255,20 @@ class SendingLink(Protocol):
         else:
             self.put(b"".join(payloads))  # type: ignore[arg-type]
 
-    def ask_made(self, message_type: int, response_type: int, number: int, frame: bytes, sink: Sink) -> None:
-        """Send a request as a complete version 0x02 frame, which several links can share. Requires `takes_made`.
+    def request_encoded(self, message_type: int, response_type: int, number: int, frame: bytes, sink: Sink) -> None:
+        """Send a request as a complete version 0x02 frame, which several links can share. Requires `can_send_encoded`.
 
         The frame is written immediately, or with the responses of the current read. Arguments and errors are as for `ask_run`.
         """
         self._expect(message_type, number, response_type, sink, self.factory.settings.bulk_timeout)
         self.outgoing.put_made(frame, at_once=not self.outgoing.batching)
 
-    def takes_made(self, message_type: int, frame: bytes) -> bool:
+    def can_send_encoded(self, message_type: int, frame: bytes) -> bool:
         """Return whether a complete frame can be sent unchanged: no frame layers, no fragmentation and no batch delay."""
         is_plain = self.outgoing.encode is encode_frames and not self.factory.settings.batch.delay
         return is_plain and len(frame) <= self.longest[message_type]
 
-    def check_room(self) -> None:
+    def check_can_request(self) -> None:
         """Check that a request may be sent.
 
         Raises:
@@ -288,7 +288,7 @@ class SendingLink(Protocol):
             LinkLostError: the link is closed, or the peer does not support streams.
             BusyError: too many streams are open.
         """
-        self.check_room()
+        self.check_can_request()
         if not self.capabilities & Capability.MULTIPLEXING:
             raise LinkLostError(f"{self.address} knows no streams")
         return self.streams.open()

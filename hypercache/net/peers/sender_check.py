@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerLink
 
 
-def impostor(link: PeerLink, node_id: int) -> GenericError | None:
+def check_sender(link: PeerLink, node_id: int) -> GenericError | None:
     """If ``node_id`` is not the link's peer, close the link and return the error to send. Otherwise return None.
 
     Base peers are not checked, because they send no Hello.

@@ -14,7 +14,7 @@ _REASON_MAX_CHARACTERS = 63
 """Fits the one-byte length field even if every character takes 4 bytes in UTF-8."""
 
 
-class Farewell:
+class GracefulShutdown:
     """The graceful shutdown of one link. It is limited to `LINK_LINGER_SECONDS`, the timeout of the CLOSING state."""
 
     __slots__ = ("_link", "_received", "_sent")
@@ -53,7 +53,7 @@ class Farewell:
     def check(self) -> None:
         """Close the link once both sides have sent Goodbye and no request, response or stream is pending."""
         link = self._link
-        if self._sent and self._received and not (len(link.exchanges) or len(link.streams) or link.answers_pending):
+        if self._sent and self._received and not (len(link.exchanges) or len(link.streams) or link.responses_pending):
             link.lose(link.ending)
 
     def _send_goodbye(self, code: int, reason: str) -> None:

@@ -36,7 +36,7 @@ class _Sent(msgspec.Struct):
     unnamed_bytes: int  # bytes not yet covered by a reference
 
 
-class KeptCommands:
+class RetainedCommands:
     """The retained commands of one link: those that this node sent, and those that the peer flagged as retained."""
 
     def __init__(self, link: SendingLink) -> None:

@@ -84,7 +84,7 @@ def frames_in(data: bytes) -> list[tuple[int, bytes]]:
 
 
 @implementer(IPushProducer)
-class Outgoing:
+class WriteQueue:
     """The write queue of one link. Entries are encoded frames (bytes) or version 0x02 (type, payload) tuples.
 
     Args:

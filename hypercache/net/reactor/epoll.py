@@ -1,9 +1,9 @@
 """Reactor wrapper that serves all TCP and Unix sockets of a node from its own epoll instance.
 
 Twisted calls each ready socket inside a logging context, and defers each write to the next iteration at the cost of two
-``epoll_ctl`` calls. Without pipelining, that is half the cost of a request. `LeanReactor` registers its own epoll descriptor as a
-single reader of the wrapped reactor, and serves all ready sockets in one tight loop. `LeanServer` and `DirectClient` write directly
-if nothing is queued.
+``epoll_ctl`` calls. Without pipelining, that is half the cost of a request. `EpollReactor` registers its own epoll descriptor as a
+single reader of the wrapped reactor, and serves all ready sockets in one tight loop. `DirectServer` and `DirectClient` write
+directly if nothing is queued.
 
 Zero-delay calls scheduled during an iteration, and calls from other threads, run within the same iteration. Each would otherwise
 cost an iteration of the wrapped reactor and its system calls. Buffering, producers, TLS and closing remain Twisted's.
@@ -31,7 +31,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 from hypercache.core import COMPILED
 from hypercache.limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
-from hypercache.net.reactor.idle import Rest
+from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
 
 if TYPE_CHECKING:
@@ -64,11 +64,11 @@ _POSIX: Final[Any] = PosixReactorBase
 _log = Logger()
 
 
-class LeanServer(DirectSend, tcp.Server):
+class DirectServer(DirectSend, tcp.Server):
     """The server side of a `DirectSend` TCP connection."""
 
 
-class LeanUnixServer(DirectSend, unix.Server):
+class DirectUnixServer(DirectSend, unix.Server):
     """The server side of a `DirectSend` Unix connection, which can also pass file descriptors."""
 
     doRead = unix.Server.doRead
@@ -79,10 +79,10 @@ class LeanUnixServer(DirectSend, unix.Server):
         super().sendFileDescriptor(fileno)
 
 
-class LeanPort(tcp.Port):
-    """A listening port whose connections are `LeanServer`s."""
+class DirectPort(tcp.Port):
+    """A listening port whose connections are `DirectServer`s."""
 
-    transport = LeanServer
+    transport = DirectServer
 
     def doRead(self) -> None:
         """Accept a limited batch. A rejected client holds a descriptor until the next iteration, so some must stay free."""
@@ -91,7 +91,7 @@ class LeanPort(tcp.Port):
 
 
 @implementer(IReactorFDSet, IReadDescriptor)
-class LeanReactor:
+class EpollReactor:
     """Reactor wrapper with its own epoll loop. Calls that it does not implement go to the wrapped reactor.
 
     Args:
@@ -116,7 +116,7 @@ class LeanReactor:
         # Bound here because it is called per request, and `__getattr__` would dominate the cost of the call.
         self.seconds: Callable[[], float] = reactor.seconds
         self.began = self.seconds()
-        self.rest = Rest(self)
+        self.rest = IdleDetector(self)
         self._epoll = select.epoll()
         # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
@@ -151,8 +151,8 @@ class LeanReactor:
         return getattr(self._reactor, name)
 
     def listenTCP(self, port: int, factory: ServerFactory, backlog: int = 50, interface: str = "") -> IListeningPort:
-        """Listen on a TCP port, with `LeanServer` transports."""
-        listening = LeanPort(port, factory, max(backlog, 511), interface, self)
+        """Listen on a TCP port, with `DirectServer` transports."""
+        listening = DirectPort(port, factory, max(backlog, 511), interface, self)
         listening.startListening()
         return listening
 
@@ -164,7 +164,7 @@ class LeanReactor:
         backlog: int = 50,
         interface: str = "",
     ) -> IListeningPort:
-        """Listen on a TCP port, with TLS over `LeanServer` transports."""
+        """Listen on a TCP port, with TLS over `DirectServer` transports."""
         wrapped: Any = TLSMemoryBIOFactory(contextFactory, False, factory)
         return self.listenTCP(port, wrapped, backlog, interface)
 
@@ -197,7 +197,7 @@ class LeanReactor:
     # IReactorUNIX, IReactorSocket. Twisted's own methods register the sockets with the reactor that they are given as `self`.
 
     def listenUNIX(self, address: str, factory: ServerFactory, backlog: int = 50, mode: int = 0o666, wantPID: bool = False) -> Any:  # noqa: N803 - IReactorUNIX's signature
-        """Listen on a Unix socket, with `LeanUnixServer` transports."""
+        """Listen on a Unix socket, with `DirectUnixServer` transports."""
         return _with_direct_transports(_POSIX.listenUNIX(self, address, factory, max(backlog, 511), mode, wantPID))
 
     def connectUNIX(self, *args: Any, **kw: Any) -> Any:
@@ -276,7 +276,7 @@ class LeanReactor:
 
     def logPrefix(self) -> str:
         """Return the prefix for log lines."""
-        return "LeanReactor"
+        return "EpollReactor"
 
     def connectionLost(self, reason: Failure) -> None:
         """Close all sockets, because the wrapped reactor is stopping or `doRead` has failed permanently."""
@@ -477,7 +477,7 @@ class LeanReactor:
 
 
 def _with_direct_transports(port: Any) -> Any:
-    port.transport = LeanUnixServer if isinstance(port, unix.Port) else LeanServer
+    port.transport = DirectUnixServer if isinstance(port, unix.Port) else DirectServer
     return port
 
 
@@ -501,6 +501,6 @@ def _notify_lost(selectable: Any, reason: Failure) -> None:
         _log.failure("a connection failed at its end")
 
 
-def lean_reactor(reactor: Any, *, alone: bool = False) -> Any:
-    """Wrap a reactor in a `LeanReactor`, unless it is one already or the platform lacks epoll."""
-    return reactor if isinstance(reactor, LeanReactor) or not hasattr(select, "epoll") else LeanReactor(reactor, alone=alone)
+def epoll_reactor(reactor: Any, *, alone: bool = False) -> Any:
+    """Wrap a reactor in a `EpollReactor`, unless it is one already or the platform lacks epoll."""
+    return reactor if isinstance(reactor, EpollReactor) or not hasattr(select, "epoll") else EpollReactor(reactor, alone=alone)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any
 
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -28,7 +28,7 @@ class FileWatch:
         self._interval = interval
         self._changed = changed
         self._accepted = self._seen = self._look()
-        self._loop = Duty(self._check, clock)
+        self._loop = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
         """Start polling."""

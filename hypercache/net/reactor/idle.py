@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Rest:
+class IdleDetector:
     """Detects whether the process is idle.
 
     Attributes:
@@ -46,9 +46,9 @@ class Rest:
         self._wake_callbacks[wake] = None
 
 
-def rest_of(clock: Any) -> Rest:
+def idle_detector_of(clock: Any) -> IdleDetector:
     """Return the clock's idle detector or, if it has none, one that never becomes idle."""
-    return getattr(clock, "rest", None) or Rest(clock)
+    return getattr(clock, "rest", None) or IdleDetector(clock)
 
 
 def _always_active() -> None:

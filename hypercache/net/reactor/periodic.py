@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.limits import DUTY_REPORTS_SECONDS, REST_TICK_SECONDS
-from hypercache.net.reactor.idle import rest_of
+from hypercache.net.reactor.idle import idle_detector_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +40,7 @@ def _until(since: float, interval: float) -> float:
     return remaining if remaining >= interval * _ROUNDING else remaining + interval
 
 
-class Duty:
+class PeriodicTask:
     """A periodic task that logs exceptions and keeps running.
 
     Tasks with the same interval are due at the same time (`since_due`), so an idle node wakes up once for all of them. Twisted's
@@ -52,7 +52,7 @@ class Duty:
     """
 
     def __init__(self, work: Callable[[], Any], clock: Any, *, rests: bool = False) -> None:
-        self._idle = rest_of(clock) if rests else None
+        self._idle = idle_detector_of(clock) if rests else None
         self._function = work
         self._clock = clock
         self._interval = 0.0

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @implementer(IPushProducer)
-class Replies:
+class OutputBuffer:
     """The unsent replies of one client.
 
     Large replies go to the transport in chunks. Each chunk that drains shows that the client is reading, however slowly.

@@ -25,9 +25,9 @@ from hypercache.limits import (
     VALUE_MAX_BYTES,
 )
 from hypercache.net.reactor.close import hang_up
-from hypercache.net.reactor.epoll import LeanServer, LeanUnixServer
-from hypercache.net.reactor.periodic import Duty
-from hypercache.net.resp_server.output_buffer import Replies
+from hypercache.net.reactor.epoll import DirectServer, DirectUnixServer
+from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.resp_server.output_buffer import OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
 from hypercache.resp import CommandTable, RequestParser, ServerContext, Session, engine_for
@@ -70,7 +70,7 @@ class ClientProtocol(Protocol):
     """One client's connection."""
 
     transport: Any
-    _replies: Replies
+    _replies: OutputBuffer
 
     def __init__(self, factory: ClientFactory, number: int) -> None:
         self.factory = factory
@@ -114,7 +114,7 @@ class ClientProtocol(Protocol):
             self.session.is_disconnected = partial(is_closed_by_peer, handle)
         # Limits how long one read can run: a few milliseconds, even if each command causes an eviction.
         transport.bufferSize = READ_CHUNK_BYTES
-        self._replies = Replies(
+        self._replies = OutputBuffer(
             transport, clock=factory.clock, limits=factory.limits, on_room=self._resume, on_cut=self._disconnect
         )
         factory.clients[self.session.client_id] = self
@@ -130,7 +130,7 @@ class ClientProtocol(Protocol):
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
-        event_loop = getattr(transport.reactor, "door", None) if type(transport) in (LeanServer, LeanUnixServer) else None
+        event_loop = getattr(transport.reactor, "door", None) if type(transport) in (DirectServer, DirectUnixServer) else None
         if event_loop is None or self.factory.wall is not time.time:
             return None
         from hypercache.core._compiled import Line
@@ -397,7 +397,7 @@ class ClientFactory(Factory):
         # HTTP requests are not logged again before this time.
         self._quiet_until = 0.0
         self.accepted = self.rejected = self.cut = self.fed_bytes = self.answered_bytes = 0
-        self._sweep = Duty(self._close_idle, clock)
+        self._sweep = PeriodicTask(self._close_idle, clock)
 
     def reset_counters(self) -> None:
         """Set the counters to zero."""

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
 
 
-class ClusterDoor(Factory):
+class RedisClusterFactory(Factory):
     """Marks connections as `Session.clustered`: the node serves the slots it is primary for, and redirects the rest."""
 
     noisy = False

@@ -47,7 +47,7 @@ def transfer_seconds(size: int) -> float:
 
 
 @implementer(IPushProducer)
-class Departures:
+class Fragmenter:
     """Splits the large outgoing messages of one link into fragments.
 
     Attributes:
@@ -140,7 +140,7 @@ class Departures:
         """Do nothing; the stream's `on_end` callback cleans up."""
 
 
-class HeldParts:
+class ReassemblyBudget:
     """Memory budget for the reassembly of fragmented messages, shared by all links.
 
     Args:
@@ -157,7 +157,7 @@ class HeldParts:
         self.held = 0
 
 
-class Arrivals:
+class Reassembler:
     """Reassembles the fragmented incoming messages of one link."""
 
     __slots__ = ("_assemblies", "_link")

@@ -171,7 +171,7 @@ class Streams:
         if stream is not None:
             stream.credited(update)
 
-    def was_reset(self, reset: StreamReset) -> None:
+    def reset_received(self, reset: StreamReset) -> None:
         """Handle a StreamReset, which closes the peer's half. An abort closes this half too."""
         stream = self._open.get(reset.stream)
         if stream is None:
@@ -186,7 +186,7 @@ class Streams:
         self._release_if_closed(stream)
         if not stream.given_up:
             stream.reset(reset.code)
-            stream.tell_end(reset.code)
+            stream.notify_end(reset.code)
 
     def _opened(self, stream_id: int) -> Stream | None:
         """Create the stream that the peer opens with this message; None if it is not allowed."""
@@ -208,7 +208,7 @@ class Streams:
         _log.debug("stream {id} is given up: {reason}", id=stream.stream_id, reason=reason)
         self.metrics.refused_stream_messages += 1
         stream.reset(code, reason)
-        stream.tell_end(code)
+        stream.notify_end(code)
 
     # Sending
 
@@ -259,7 +259,7 @@ class Streams:
         # After the loop, because producers may queue more frames.
         if refill:
             for stream in stopped:
-                stream.steer_producer()
+                stream.update_producer()
         return frames
 
     def _unqueue(self, stream: Stream) -> None:

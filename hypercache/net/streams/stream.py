@@ -134,7 +134,7 @@ class Stream:
         self._outbox.append((message_type, payload))
         self._outbox_bytes += len(payload)
         self._streams.wake(self)
-        self.steer_producer()
+        self.update_producer()
 
     def register_producer(self, producer: Any) -> None:
         """Register an `IPushProducer`. It is paused when the queue is full, resumed when empty, and stopped on abort."""
@@ -143,7 +143,7 @@ class Stream:
             return
         self._producer = producer
         self._producer_paused = False
-        self.steer_producer()
+        self.update_producer()
 
     def unregister_producer(self) -> None:
         """Unregister the producer."""
@@ -161,7 +161,7 @@ class Stream:
             # The peer has never seen the stream, so it would never close its half.
             self._streams.drop(self)
             self.ended = FINISHED
-            self.tell_end(FINISHED)
+            self.notify_end(FINISHED)
 
     def reset(self, code: int = CANCELLED, reason: str = "") -> None:
         """Abort both halves. Queued and arriving messages are dropped.
@@ -182,7 +182,7 @@ class Stream:
         self.ended = LOST
         self._abort()
         if notify:
-            self.tell_end(LOST)
+            self.notify_end(LOST)
 
     # Called by the multiplexer and the dispatcher
 
@@ -206,7 +206,7 @@ class Stream:
         self.known = True
         return frame
 
-    def steer_producer(self) -> None:
+    def update_producer(self) -> None:
         """Pause the producer if the queue is full, and resume it once the queue is empty."""
         producer = self._producer
         if producer is None:
@@ -255,7 +255,7 @@ class Stream:
         except Exception:  # noqa: BLE001 - a failing callback must not affect the link's other streams
             _log.failure("a message of stream {id} could not be taken", id=self.stream_id)
             self.reset(CANCELLED, "its receiver failed")
-            self.tell_end(CANCELLED)
+            self.notify_end(CANCELLED)
         return True
 
     def consumed(self, size: int) -> None:
@@ -281,11 +281,11 @@ class Stream:
         if self.given_up:
             return
         if self.on_end is not None:
-            self.tell_end(FINISHED)
+            self.notify_end(FINISHED)
         else:
             self._auto_finish()
 
-    def tell_end(self, code: int) -> None:
+    def notify_end(self, code: int) -> None:
         """Call `on_end`, if it is set."""
         if self.on_end is not None:
             self._call(self.on_end, code)

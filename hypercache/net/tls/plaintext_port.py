@@ -8,7 +8,7 @@ from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 
-from hypercache.net.log_limiter import FloodGate
+from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.tls.errors import looks_like_tls
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class PlainPort(Factory):
         self._wrapped = wrapped
         self._section = section
         self.refused = 0
-        self._reports = FloodGate(_log, clock, f"connections with TLS to the plain port {section}")
+        self._reports = LogLimiter(_log, clock, f"connections with TLS to the plain port {section}")
 
     def logPrefix(self) -> str:
         """Return the port's name for log lines."""

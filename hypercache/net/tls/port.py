@@ -22,9 +22,9 @@ from hypercache.limits import (
     TLS_HANDSHAKE_SECONDS,
 )
 from hypercache.net.auth.certificates import identity_in
-from hypercache.net.log_limiter import FloodGate
+from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.file_watch import FileWatch
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tls.context import check_settings, make_contexts, read_certificates
 from hypercache.net.tls.errors import explain, looks_like_http, looks_like_tls
 from hypercache.net.tls.plaintext_port import shown
@@ -95,9 +95,9 @@ class PortTLS:
         self.failures = 0
         self.reloads = 0
         self.handshakes = Handshakes(clock, handshakes_max, handshake_timeout)
-        self._reports = FloodGate(_log, clock, f"TLS failures at {section}")
+        self._reports = LogLimiter(_log, clock, f"TLS failures at {section}")
         self._reported = ""
-        self._expiry = Duty(self._warn_if_expiring, clock)
+        self._expiry = PeriodicTask(self._warn_if_expiring, clock)
         self.identity: CertificateIdentity | None = None
         # Start from the state before the files are read, so that a concurrent change is not missed.
         paths = [settings.certificate, settings.key, *([settings.ca] if settings.ca else [])]

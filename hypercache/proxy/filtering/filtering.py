@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.levels import ASYNC
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
 from hypercache.proxy.filtering.view import FilterView
@@ -38,9 +38,9 @@ class Filtering:
             )
         ring.committed_changed.append(self._ring_changed)
 
-    def handler(self) -> ToldHandler:
+    def handler(self) -> OneWayHandler:
         """Return the handler for FilterUpdate messages."""
-        return ToldHandler(FilterUpdate, self.view.take, *([self.pusher.take] if self.pusher is not None else []))
+        return OneWayHandler(FilterUpdate, self.view.take, *([self.pusher.take] if self.pusher is not None else []))
 
     def link_up(self, link: PeerLink) -> None:
         """Start sending filters to a peer if it is a proxy that supports them."""

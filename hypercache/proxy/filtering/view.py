@@ -21,7 +21,7 @@ from hypercache.limits import (
     FILTERS_HELD_MAX_BYTES,
     STORES_MAX_COUNT,
 )
-from hypercache.net.log_limiter import FloodGate
+from hypercache.net.log_limiter import LogLimiter
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.store.cuckoo import hash_of
 from hypercache.store.filter_pages import AGAIN, ReceivedFilter, is_first
@@ -52,7 +52,7 @@ class FilterView:
 
     def __init__(self, clock: Any) -> None:
         self._seconds: Callable[[], float] = clock.seconds
-        self._gate = FloodGate(_log, clock, "faulty filters of other nodes")
+        self._gate = LogLimiter(_log, clock, "faulty filters of other nodes")
         self._peer_filters: dict[tuple[int, str], _PeerFilter] = {}
         self._bytes = 0
         self._version = 0

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.peers.handlers import ToldHandler
-from hypercache.net.peers.sender_check import impostor
+from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.net.peers.sender_check import check_sender
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     GenericError,
@@ -66,7 +66,7 @@ class LeaseHandler:
         """Grant or refuse a member's lease."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members have leases")
-        return impostor(context.link, message.node_id) or self._leases.request(message.node_id, message.boot, message.applied)
+        return check_sender(context.link, message.node_id) or self._leases.request(message.node_id, message.boot, message.applied)
 
 
 @implementer(IMessageHandler)
@@ -95,5 +95,5 @@ def quorum_handlers(stores: QuorumStores, leases: LeaseService) -> list[Any]:
         QuorumHandler(stores, QuorumLevel.TYPE, "level", answers=False),
         LeaseHandler(leases),
         PauseHandler(stores.pause),
-        ToldHandler(QuorumResume, lambda link, message: stores.pause.resume(link.node_id, message.view)),
+        OneWayHandler(QuorumResume, lambda link, message: stores.pause.resume(link.node_id, message.view)),
     ]

@@ -24,7 +24,7 @@ from hypercache.limits import (
     REQUEST_TIMEOUT_SECONDS,
     TRANSFER_MAX_BYTES,
 )
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.model.leases import Lease
@@ -125,7 +125,7 @@ class QuorumStores(Sink):
         self._all_up_since: float | None = None
         self._send_scheduled = False
         self._watching = False
-        self._ticking = Duty(self._tick, clock)
+        self._ticking = PeriodicTask(self._tick, clock)
         self.pause = HandoverPause(
             self.own_id, version=lambda: self.version, is_drained=self._is_drained, link_to=link_to, clock=clock
         )

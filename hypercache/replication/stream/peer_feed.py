@@ -120,11 +120,11 @@ class PeerFeed:
         link = self.link
         assert link is not None
         payloads = self.feed.tell(store, told, run, number)
-        if len(payloads) > 1 or not link.takes_made(ReplicateData.TYPE, frame):
+        if len(payloads) > 1 or not link.can_send_encoded(ReplicateData.TYPE, frame):
             self._send_requests(link, number, payloads)
             return
         try:
-            link.ask_made(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self.answered)
+            link.request_encoded(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self.answered)
         except RequestError:
             self._failed(number)
 

@@ -29,8 +29,8 @@ from hypercache.limits import (
     REPAIR_TICK_SECONDS,
     TOMBSTONE_SETTLE_SECONDS,
 )
-from hypercache.net.reactor.idle import rest_of
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.ring import NOBODY
 from hypercache.slots import SLOTS, numbered, slot_of, slots_in
@@ -104,8 +104,8 @@ class Repair:
         # Suspected differences: (member, store, slot) to (time, local digest at that time, number of mismatches).
         self._mismatches: dict[tuple[int, str, int], tuple[float, int, int]] = {}
         anti_entropy.replicator.ring.changed.append(self._ring_changed)
-        self._call = Duty(self._tick, anti_entropy.clock, rests=True)
-        self._rest = rest_of(anti_entropy.clock)
+        self._call = PeriodicTask(self._tick, anti_entropy.clock, rests=True)
+        self._rest = idle_detector_of(anti_entropy.clock)
         # Timer for the next slice of work.
         self._soon: Any = None
 

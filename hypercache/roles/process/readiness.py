@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from hypercache.limits import READY_POLL_SECONDS, READY_REPORT_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ class ReadinessWait:
         self._clock = clock
         self._seen = ("", 0.0)
         self._progress_at = self._reported_at = 0.0
-        self._polling = Duty(self._poll, clock)
+        self._polling = PeriodicTask(self._poll, clock)
 
     def start(self) -> None:
         """Begin to wait; `done` fires at once if the process is ready."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from hypercache.limits import MANAGER_PATIENCE_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 
 
 class ServiceManager:
@@ -26,8 +26,8 @@ class ServiceManager:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) if address else None
         watched = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._silence = int(environment.get("WATCHDOG_USEC", "0")) / 1e6 if watched else 0.0
-        self._alive = Duty(lambda: self.tell("WATCHDOG=1"), clock)
-        self._busy = Duty(lambda: self.tell(f"EXTEND_TIMEOUT_USEC={int(2e6 * MANAGER_PATIENCE_SECONDS)}"), clock)
+        self._alive = PeriodicTask(lambda: self.tell("WATCHDOG=1"), clock)
+        self._busy = PeriodicTask(lambda: self.tell(f"EXTEND_TIMEOUT_USEC={int(2e6 * MANAGER_PATIENCE_SECONDS)}"), clock)
 
     def tell(self, *assignments: str) -> None:
         """Send assignments; a manager that does not listen is none of a node's troubles."""

@@ -24,8 +24,8 @@ from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudget
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
-from hypercache.net.peers.handlers import ToldHandler
-from hypercache.net.peers.retry import Retrying
+from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.net.peers.retry import RetrySender
 from hypercache.net.peers.write_queue import BatchLimits
 from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
@@ -195,7 +195,7 @@ class Peering:
             self._router.add(handler)
         if self._may_relay:
             self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)
-            self._router.add(ToldHandler(Relay, self._relays.received))
+            self._router.add(OneWayHandler(Relay, self._relays.received))
             self._relays.start()
         self._heartbeats = Heartbeats(
             membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
@@ -204,7 +204,7 @@ class Peering:
             self._tls.start()
         if self._control is not None:
             self._control.attach(membership)
-            self.peers.before_answers = self._control.turn
+            self.peers.before_responses = self._control.turn
         self.peers.accepting = True
         membership.start()
         self._heartbeats.start()
@@ -270,7 +270,7 @@ class Peering:
     def _services(self, membership: Membership) -> Services:
         links: Callable[[], list[PeerLink]] = membership.links
         cluster = self._settings.cluster
-        retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
+        retrying = RetrySender(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
 
         def request(node_id: int, message: Message) -> Deferred[Any]:
             return ensureDeferred(retrying.request(message, lambda: membership.link_to(node_id)))

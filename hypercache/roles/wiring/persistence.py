@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.errors import StorageError
 from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
 from hypercache.persistence.io_worker import JournalThread, KernelJournal, make_journal
@@ -99,7 +99,7 @@ class LocalPersistence:
         self._segments: StoreSegments | None = None
         self._saver: Saver | None = None
         self._journals: tuple[JournalThread | KernelJournal, ...] = ()
-        self._check = Duty(self._save_if_due, reactor)
+        self._check = PeriodicTask(self._save_if_due, reactor)
         self._started_ms = int(wall() * 1000)
         self._load_began = self._load_told = 0.0
         self._load_seconds = 0.0

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers
 from hypercache.proxy.filtering.filtering import Filtering
@@ -187,7 +187,7 @@ class Proxying:
 
     def handlers(self, applier: object) -> list[object]:
         """Return the handlers of what nodes push."""
-        handlers: list[object] = [ToldHandler(Invalidate, self.near.take, self._tracked.take)]
+        handlers: list[object] = [OneWayHandler(Invalidate, self.near.take, self._tracked.take)]
         if self.filtering is not None:
             handlers.append(self.filtering.handler())
         return handlers

@@ -9,7 +9,7 @@ from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.cluster_state.state import ControlState
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
@@ -152,7 +152,7 @@ class Sharing:
         peering.watch_links(filtering)
         peering.handle_with(filtering.handler())
         publishing, elsewhere = tell_clients(server, peering, self._reactor)
-        peering.handle_with(ToldHandler(Invalidate, elsewhere.take))
+        peering.handle_with(OneWayHandler(Invalidate, elsewhere.take))
         tracked = TrackingSink(server.trackers, self.replication.changes)
         peering.watch_links(tracked)
         publishing.interested = tracked.interested
@@ -163,7 +163,7 @@ class Sharing:
         def moved(old: View, new: View) -> None:
             self._keyspace.alone = self._is_alone(new) and self._settings.persistence.mode != "storage"
             self._keyspace.own_slots(router.owned)
-            router.see_ring()
+            router.on_ring_changed()
             if server.waiting is not None:
                 server.waiting.moved()
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.cluster.raft_stats import group_figures
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.metrics import links_by_state
-from hypercache.net.reactor.idle import rest_of
+from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.resp.commands.server.info import human
 from hypercache.version import __version__
 
@@ -62,7 +62,7 @@ class NodeFigures:
     def all(self) -> dict[str, Any]:
         """Return everything but the figures by message type."""
         return {
-            "node": {**identity_figures(self._name, self._identity), "resting": int(rest_of(self._clients.clock).is_on)},
+            "node": {**identity_figures(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_figures(self._clients),
             "commands": command_figures(self._clients.server),
             "stores": {

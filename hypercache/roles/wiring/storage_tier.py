@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_PATIENCE_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
@@ -67,7 +67,7 @@ class StorageTier:
         )
         self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # fills slots of which nothing is here
         self._started = False
-        self._watching = Duty(self._watch, reactor)
+        self._watching = PeriodicTask(self._watch, reactor)
 
     def start(self) -> None:
         """Put back what the queue holds; before the ports are open. Raises BackendRefusedError where the queue cannot be opened."""

@@ -9,7 +9,7 @@ import hiredis
 
 from hypercache.changes.apply import Applier
 from hypercache.cluster.member_commands import NamedMembers
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
@@ -113,7 +113,7 @@ class SimulatedNode:
         server.waiting = WaitQueues(server, clock)
         server.members = NamedMembers(control, clock)
         self.sharing.serve(server, self.peering, control)
-        self._tending = Duty(self._tend, clock)
+        self._tending = PeriodicTask(self._tend, clock)
 
     def now_ms(self) -> int:
         """Return its time in Unix milliseconds."""

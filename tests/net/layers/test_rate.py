@@ -15,7 +15,7 @@ from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.interfaces import IFrameLayer, IFrameLayerFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.stack import RefusedFrame
-from hypercache.net.peers.protocol_errors import FAULTS
+from hypercache.net.peers.protocol_errors import FRAME_ERRORS
 from hypercache.wire import ErrorCode, Extension, Status
 from hypercache.wire.extension import encode_extension, reply_head, request_head
 from hypercache.wire.messages import GenericError, NodeJoinResponse, ReplicateResponse
@@ -339,7 +339,7 @@ def test_the_sender_hears_retry_later_or_an_error() -> None:
     end.hear([write(1), write(2), (JOIN, request_head(7)), other])
     answers = []
     for refused in end.came[1:]:
-        fault = FAULTS[RefusedFrame](refused)
+        fault = FRAME_ERRORS[RefusedFrame](refused)
         answers.append((fault.exchange, fault.retry_after_ms > 0, fault.answer(extended=True)))
     assert answers[0] == (2, True, ReplicateResponse(Status.RETRY_LATER, 1))
     assert answers[1] == (7, True, NodeJoinResponse(Status.RETRY_LATER, 1, 0))

@@ -23,7 +23,7 @@ from tests.resp.exchange import request
 from tests.routing.routes import Net
 
 if TYPE_CHECKING:
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
@@ -68,7 +68,7 @@ class Linked:
         return replies
 
 
-async def linked(doors: Doors, lean: LeanReactor, *, sealed: bool = False) -> Linked:
+async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> Linked:
     node = Net(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
     factory = peer_factory(node.handler, clock=lean)  # type: ignore[arg-type]
@@ -79,7 +79,7 @@ async def linked(doors: Doors, lean: LeanReactor, *, sealed: bool = False) -> Li
 
 
 @pytest_twisted.ensureDeferred
-async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: LeanReactor) -> None:
+async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
     for number in range(1, 20):
         assert await both.ask(number, "INCR", "n") == b":%d\r\n" % number
@@ -93,7 +93,7 @@ async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: LeanRe
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
@@ -109,7 +109,7 @@ async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(doors: Doors, lean: LeanReactor) -> None:
+async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(doors: Doors, lean: EpollReactor) -> None:
     for _ in range(3):
         both = await linked(doors, lean)
         assert await both.ask(1, "GET", "n") == b"$-1\r\n"
@@ -120,7 +120,7 @@ async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(door
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Doors, lean: LeanReactor, sealed: bool) -> None:
+async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
     both, value = await linked(doors, lean, sealed=sealed), bytes(15_000)
     await both.ask(1, "SET", "a", value)
     transport, meter, count = both.link.transport, both.link.factory.metrics.meter(Command.TYPE), 1
@@ -148,7 +148,7 @@ async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_whole_seals_are_verified_without_python_and_others_with_it(doors: Doors, lean: LeanReactor) -> None:
+async def test_whole_seals_are_verified_without_python_and_others_with_it(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean, sealed=True)
     await both.ask(1, "INCR", "n")
     writes = b"".join(both.seal(command(number, "INCR", "n")) for number in range(2, 7))
@@ -167,7 +167,7 @@ async def test_whole_seals_are_verified_without_python_and_others_with_it(doors:
 
 @pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
 @pytest_twisted.ensureDeferred
-async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: Doors, lean: LeanReactor, change: str) -> None:
+async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: Doors, lean: EpollReactor, change: str) -> None:
     both = await linked(doors, lean, sealed=True)
     await both.ask(1, "INCR", "n")
     first, second, third = (both.seal(command(number, "INCR", "n")) for number in (2, 3, 4))
@@ -186,7 +186,9 @@ async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_door_is_not_given_a_socket_that_is_not_read_since_it_would_miss_its_end(doors: Doors, lean: LeanReactor) -> None:
+async def test_the_door_is_not_given_a_socket_that_is_not_read_since_it_would_miss_its_end(
+    doors: Doors, lean: EpollReactor
+) -> None:
     both = await linked(doors, lean)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()

@@ -131,7 +131,7 @@ def test_an_answer_to_an_extended_peer_that_cannot_be_encoded_is_an_internal_err
     assert told[2] == HeartbeatResponse(2, 0)
     assert [told[number].error_code for number in (0, 1)] == [7, 7]
     assert not wire.disconnecting
-    assert not link.answers_pending
+    assert not link.responses_pending
 
 
 def test_answers_that_are_sent_again_are_counted_under_their_own_type() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.logger import globalLogPublisher
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError
-from hypercache.net.peers.pending_requests import NUMBER_MAX, Exchanges, Numbers
+from hypercache.net.peers.pending_requests import NUMBER_MAX, PendingRequests, RequestNumbers
 from hypercache.wire.messages import GenericError, HashRingUpdate, HeartbeatResponse, ReplicateResponse
 
 if TYPE_CHECKING:
@@ -48,8 +48,8 @@ class Told:
         return [number for number, _ in self.outcomes]
 
 
-def numbered() -> Exchanges:
-    exchanges = Exchanges()
+def numbered() -> PendingRequests:
+    exchanges = PendingRequests()
     exchanges.in_order = False
     return exchanges
 
@@ -121,25 +121,25 @@ def test_a_request_that_could_not_be_sent_is_forgotten() -> None:
 
 
 def test_a_base_peer_is_matched_in_order() -> None:
-    exchanges, told = Exchanges(), Told()
+    exchanges, told = PendingRequests(), Told()
     exchanges.expect(1, BEAT, told, 9.0, 2)
     exchanges.expect(3, DONE, told, 9.0)
-    assert not exchanges.answer_in_order(ReplicateResponse(0, 0), DONE)
-    assert exchanges.answer_in_order(beat(7), BEAT)
-    assert exchanges.answer_in_order(retry_later(), 0)
-    assert exchanges.answer_in_order(ReplicateResponse(0, 0), DONE)
-    assert not exchanges.answer_in_order(beat(7), BEAT)
+    assert not exchanges.deliver_in_order(ReplicateResponse(0, 0), DONE)
+    assert exchanges.deliver_in_order(beat(7), BEAT)
+    assert exchanges.deliver_in_order(retry_later(), 0)
+    assert exchanges.deliver_in_order(ReplicateResponse(0, 0), DONE)
+    assert not exchanges.deliver_in_order(beat(7), BEAT)
     assert told.outcomes == [(1, beat(7)), (2, retry_later()), (3, ReplicateResponse(0, 0))]
     assert len(exchanges) == 0
 
 
 def test_a_ring_comes_as_an_answer_only_where_the_oldest_request_asks_for_one() -> None:
-    exchanges, told = Exchanges(), Told()
+    exchanges, told = PendingRequests(), Told()
     assert not exchanges.awaits(HashRingUpdate.TYPE)
     exchanges.expect(1, BEAT, told, 9.0)
     exchanges.expect(2, HashRingUpdate.TYPE, told, 9.0)
     assert not exchanges.awaits(HashRingUpdate.TYPE)
-    exchanges.answer_in_order(beat(1), BEAT)
+    exchanges.deliver_in_order(beat(1), BEAT)
     assert exchanges.awaits(HashRingUpdate.TYPE)
 
 
@@ -194,10 +194,10 @@ def test_until_the_earliest_deadline_nothing_is_looked_through() -> None:
 
 
 def test_a_base_peers_later_deadlines_are_kept_too() -> None:
-    exchanges, told = Exchanges(), Told()
+    exchanges, told = PendingRequests(), Told()
     exchanges.expect(1, BEAT, told, 5.0)
     exchanges.expect(2, BEAT, told, 8.0)
-    exchanges.answer_in_order(beat(1), BEAT)
+    exchanges.deliver_in_order(beat(1), BEAT)
     assert exchanges.expire(6.0) == 0
     assert exchanges.expire(8.0) == 1
     assert told.numbers == [1, 2]
@@ -206,7 +206,7 @@ def test_a_base_peers_later_deadlines_are_kept_too() -> None:
 @given(st.lists(st.tuples(st.floats(0, 100), st.integers(1, 3)), max_size=12), st.lists(st.floats(0, 110), max_size=12))
 def test_whatever_the_deadlines_each_is_kept_to(requests: list[tuple[float, int]], looks: list[float]) -> None:
     exchanges = numbered()
-    numbers = Numbers()
+    numbers = RequestNumbers()
     outcomes: dict[int, float] = {}
     deadlines: dict[int, float] = {}
     now = 0.0
@@ -226,16 +226,16 @@ def test_whatever_the_deadlines_each_is_kept_to(requests: list[tuple[float, int]
 
 
 def test_a_base_peer_that_is_late_has_lost_count_and_all_requests_end_at_once() -> None:
-    exchanges, told = Exchanges(), Told()
+    exchanges, told = PendingRequests(), Told()
     exchanges.expect(1, BEAT, told, 5.0, 2)
     exchanges.expect(3, BEAT, told, 9.0)
-    exchanges.answer_in_order(beat(1), BEAT)
+    exchanges.deliver_in_order(beat(1), BEAT)
     assert exchanges.expire(6.0) == 1
     assert told.numbers == [1, 2, 3]
     assert isinstance(told.outcomes[1][1], DeadlineError)
     assert isinstance(told.outcomes[2][1], LinkLostError)
     # Its answers would be taken for others', and it is not asked again.
-    assert not exchanges.answer_in_order(beat(2), BEAT)
+    assert not exchanges.deliver_in_order(beat(2), BEAT)
     with pytest.raises(LinkLostError):
         exchanges.expect(4, BEAT, told, 9.0)
     assert exchanges.expire(20.0) == 0
@@ -248,7 +248,7 @@ def test_a_base_peer_that_is_late_has_lost_count_and_all_requests_end_at_once() 
 
 @pytest.mark.parametrize("in_order", [True, False])
 def test_a_lost_link_fails_all_requests_with_one_error_and_takes_no_more(in_order: bool) -> None:
-    exchanges, told = Exchanges(), Told()
+    exchanges, told = PendingRequests(), Told()
     exchanges.in_order = in_order
     exchanges.expect(1, BEAT, told, 9.0)
     exchanges.expect(2, BEAT, told, 9.0, 3)
@@ -322,7 +322,7 @@ def test_a_sink_that_fails_takes_nothing_from_the_others(failures: list[Any]) ->
 
 
 def test_numbers_go_round_behind_the_last_and_are_never_0() -> None:
-    numbers = Numbers()
+    numbers = RequestNumbers()
     assert [numbers.take(1), numbers.take(10), numbers.take(1)] == [1, 2, 12]
     numbers.next = NUMBER_MAX - 1
     assert numbers.take(2) == NUMBER_MAX - 1

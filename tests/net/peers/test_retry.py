@@ -11,8 +11,8 @@ from twisted.internet.task import Clock
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
 from hypercache.limits import REQUEST_ATTEMPTS_COUNT, REQUEST_RETRY_FIRST_SECONDS, REQUEST_RETRY_MAX_SECONDS
-from hypercache.net.peers.pending_requests import Exchanges, Numbers
-from hypercache.net.peers.retry import Retrying
+from hypercache.net.peers.pending_requests import PendingRequests, RequestNumbers
+from hypercache.net.peers.retry import RetrySender
 from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
@@ -45,9 +45,9 @@ class Link:
         self.asked: list[float] = []
         self.timeouts: list[float] = []
         self.extensions: list[Any] = []
-        self.exchanges = Exchanges()
+        self.exchanges = PendingRequests()
         self.exchanges.in_order = False
-        self.numbers = Numbers()
+        self.numbers = RequestNumbers()
 
     def ask(self, message: Message, sink: Any, *, timeout: float, extension: Any = None) -> int:
         self.asked.append(self.clock.seconds())
@@ -74,7 +74,7 @@ class Asked:
         self.clock = Clock()
         self.link = Link(self.clock, *outcomes)
         within = options.pop("within", None)
-        self.retrying = Retrying(self.clock, random.Random(7), **options)
+        self.retrying = RetrySender(self.clock, random.Random(7), **options)
         self.result: Any = None
         self.ended: float | None = None
         find: Any = link_for or (lambda: self.link)
@@ -146,7 +146,7 @@ def test_a_request_waits_for_a_link_and_takes_whichever_there_is() -> None:
             raise link
         return link
 
-    retrying = Retrying(clock, random.Random(1))
+    retrying = RetrySender(clock, random.Random(1))
     results: list[Any] = []
     Deferred.fromCoroutine(retrying.request(ONCE, link_for)).addBoth(results.append)
     for _ in range(1000):
@@ -215,7 +215,7 @@ def test_without_a_time_all_attempts_may_take_as_long_as_each_may() -> None:
 def test_a_request_that_is_given_up_is_not_sent_again() -> None:
     clock = Clock()
     link = Link(clock, LinkLostError("gone"))
-    retrying = Retrying(clock, random.Random(1))
+    retrying = RetrySender(clock, random.Random(1))
     results: list[Any] = []
     request = Deferred.fromCoroutine(retrying.request(IDEMPOTENT, lambda: link))  # type: ignore[arg-type,return-value]
     request.addBoth(results.append)
@@ -232,7 +232,7 @@ def test_an_answer_that_comes_when_nobody_waits_any_more_does_no_harm() -> None:
     link = Link(clock, None)
     results: list[Any] = []
     request = Deferred.fromCoroutine(
-        Retrying(clock, random.Random(1)).request(IDEMPOTENT, lambda: link)  # type: ignore[arg-type,return-value]
+        RetrySender(clock, random.Random(1)).request(IDEMPOTENT, lambda: link)  # type: ignore[arg-type,return-value]
     )
     request.addBoth(results.append)
     request.cancel()
@@ -247,7 +247,7 @@ def test_what_goes_with_a_request_goes_with_each_attempt() -> None:
     extension: Any = object()
     results: list[Any] = []
     Deferred.fromCoroutine(
-        Retrying(clock, random.Random(1)).request(IDEMPOTENT, lambda: link, extension=extension)  # type: ignore[arg-type,return-value]
+        RetrySender(clock, random.Random(1)).request(IDEMPOTENT, lambda: link, extension=extension)  # type: ignore[arg-type,return-value]
     ).addBoth(results.append)
     for _ in range(100):
         clock.advance(0.01)

@@ -19,7 +19,7 @@ from tests.net.sockets import Doors, until, write_certificate
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 PLACE = "tcp:0:interface=127.0.0.1"
 old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
@@ -27,7 +27,7 @@ old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PK
 
 @pytest.mark.parametrize("place", [PLACE, "tcp6:0:interface=\\:\\:1"])
 @pytest_twisted.ensureDeferred
-async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(doors: Doors, lean: LeanReactor, place: str) -> None:
+async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, place: str) -> None:
     port = await doors.listen(place, peer_factory(), lean)
     host = port.getHost()
     remote = await doors.connect(f"tcp:host={host.host.replace(':', chr(92) + ':')}:port={host.port}", RemotePeer())
@@ -38,7 +38,7 @@ async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_64_mib_frames_go_both_ways(doors: Doors, lean: LeanReactor) -> None:
+async def test_64_mib_frames_go_both_ways(doors: Doors, lean: EpollReactor) -> None:
     value = bytes(range(256)) * (256 * 1024 - 1)
     factory = peer_factory(Handler(0x20, lambda context, message: ReplicateData(1, 0, "", b"back", message.value)))
     port = await doors.listen(PLACE, factory, lean)
@@ -51,7 +51,7 @@ async def test_64_mib_frames_go_both_ways(doors: Doors, lean: LeanReactor) -> No
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: LeanReactor, tmp_path: Path) -> None:
+async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     factory = peer_factory()
     port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)
@@ -67,7 +67,7 @@ async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: LeanReactor,
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_that_is_closed_while_its_peer_does_not_read_ends_when_it_does(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_link_that_is_closed_while_its_peer_does_not_read_ends_when_it_does(doors: Doors, lean: EpollReactor) -> None:
     factory = peer_factory()
     port = await doors.listen(PLACE, factory, lean)
     remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
@@ -87,7 +87,7 @@ async def test_a_link_that_is_closed_while_its_peer_does_not_read_ends_when_it_d
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_a_tls_link_that_is_not_read_from_closes_too(doors: Doors, lean: LeanReactor, tmp_path: Path) -> None:
+async def test_a_tls_link_that_is_not_read_from_closes_too(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     later: Deferred[Any] = Deferred()
     factory = peer_factory(Handler(0x32, lambda c, m: later))

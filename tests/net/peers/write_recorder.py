@@ -1,4 +1,4 @@
-"""An `hypercache.net.peers.write_queue.Outgoing` over a transport that buffers, and what it has written."""
+"""An `hypercache.net.peers.write_queue.WriteQueue` over a transport that buffers, and what it has written."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.task import Clock
 
 from hypercache.net.metrics import MessageMetrics
-from hypercache.net.peers.write_queue import BatchLimits, Outgoing
+from hypercache.net.peers.write_queue import BatchLimits, WriteQueue
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Decoder
 from hypercache.wire.messages import SCHEMA, Heartbeat, InstallSnapshot, StreamReset
@@ -59,7 +59,7 @@ class Transport:
 
 
 class Written:
-    """An `Outgoing`, and all that goes with it."""
+    """An `WriteQueue`, and all that goes with it."""
 
     def __init__(self, limits: BatchLimits | None = None, *, ends_turns: bool = False) -> None:
         self.clock = Clock()
@@ -68,7 +68,7 @@ class Written:
         self.transport = Transport()
         self.rooms: list[bool] = []
         self.cuts = 0
-        self.out = Outgoing(
+        self.out = WriteQueue(
             self.transport,
             clock=self.clock,
             address="there",

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hypercache.net.reactor import epoll as lean_module
-from hypercache.net.reactor.epoll import LeanReactor, lean_reactor
+from hypercache.net.reactor.epoll import EpollReactor, epoll_reactor
 from tests.net.sockets import Doors, Remote, turns, until, write_certificate
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class Push:
 
 @pytest.mark.parametrize("description", ["tcp:0:interface=127.0.0.1", "tcp6:0:interface=\\:\\:1"])
 @pytest_twisted.ensureDeferred
-async def test_endpoint_strings_listen_over_ipv4_and_ipv6(doors: Doors, lean: LeanReactor, description: str) -> None:
+async def test_endpoint_strings_listen_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, description: str) -> None:
     port = await doors.listen(description, factory(echo), lean)
     remote = await doors.dial(port)
     remote.transport.write(b"hello")
@@ -88,7 +88,7 @@ async def test_endpoint_strings_listen_over_ipv4_and_ipv6(doors: Doors, lean: Le
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_fits_the_kernel_is_sent_within_the_call(doors: Doors, lean: LeanReactor) -> None:
+async def test_what_fits_the_kernel_is_sent_within_the_call(doors: Doors, lean: EpollReactor) -> None:
     queued: list[bool] = []
 
     def answer(near: Near, data: bytes) -> None:
@@ -103,7 +103,9 @@ async def test_what_fits_the_kernel_is_sent_within_the_call(doors: Doors, lean: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_the_producer(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_the_producer(
+    doors: Doors, lean: EpollReactor
+) -> None:
     push = Push()
 
     def answer(near: Near, data: bytes) -> None:
@@ -122,7 +124,7 @@ async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_th
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_pull_producer_is_asked_again_after_a_send_that_fitted(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_pull_producer_is_asked_again_after_a_send_that_fitted(doors: Doors, lean: EpollReactor) -> None:
     class Pull:
         def __init__(self, transport: Any) -> None:
             self.transport = transport
@@ -147,7 +149,7 @@ async def test_a_pull_producer_is_asked_again_after_a_send_that_fitted(doors: Do
 
 @pytest.mark.parametrize("size", [5, len(BIG)])
 @pytest_twisted.ensureDeferred
-async def test_losing_the_connection_after_a_write_delivers_it_first(doors: Doors, lean: LeanReactor, size: int) -> None:
+async def test_losing_the_connection_after_a_write_delivers_it_first(doors: Doors, lean: EpollReactor, size: int) -> None:
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(BIG[:size])
         near.transport.loseConnection()
@@ -159,7 +161,7 @@ async def test_losing_the_connection_after_a_write_delivers_it_first(doors: Door
 
 
 @pytest_twisted.ensureDeferred
-async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Doors, lean: LeanReactor) -> None:
+async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Doors, lean: EpollReactor) -> None:
     @implementer(interfaces.IHalfCloseableProtocol)
     class Half(Near):
         def readConnectionLost(self) -> None:
@@ -180,7 +182,7 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_this_side_can_half_close_after_what_it_wrote(doors: Doors, lean: LeanReactor) -> None:
+async def test_this_side_can_half_close_after_what_it_wrote(doors: Doors, lean: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(BIG)
         near.transport.loseWriteConnection()
@@ -198,7 +200,7 @@ class Raising(Near):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_connection_that_raises_ends_alone(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_connection_that_raises_ends_alone(doors: Doors, lean: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         if data == b"raise":
             raise RuntimeError("a fault in dataReceived")
@@ -219,7 +221,7 @@ async def test_a_connection_that_raises_ends_alone(doors: Doors, lean: LeanReact
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_connection_that_another_closed_in_the_same_turn_is_not_served(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_connection_that_another_closed_in_the_same_turn_is_not_served(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
     served: list[Near] = []
 
@@ -239,7 +241,7 @@ async def test_a_connection_that_another_closed_in_the_same_turn_is_not_served(d
 
 
 @pytest_twisted.ensureDeferred
-async def test_timers_run_while_a_connection_is_always_ready(doors: Doors, lean: LeanReactor) -> None:
+async def test_timers_run_while_a_connection_is_always_ready(doors: Doors, lean: EpollReactor) -> None:
     port = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo), lean)
     remote = await doors.dial(port)
     remote.dataReceived = remote.transport.write
@@ -292,7 +294,7 @@ class Descriptor:
 
 
 @pytest.fixture
-def scripted(monkeypatch: pytest.MonkeyPatch, lean: LeanReactor) -> Callable[..., Epoll]:
+def scripted(monkeypatch: pytest.MonkeyPatch, lean: EpollReactor) -> Callable[..., Epoll]:
     lean.door = None
 
     def script(*events: tuple[int, int]) -> Epoll:
@@ -305,14 +307,14 @@ def scripted(monkeypatch: pytest.MonkeyPatch, lean: LeanReactor) -> Callable[...
     return script
 
 
-def test_a_turn_is_bounded_and_never_waits(lean: LeanReactor, scripted: Callable[..., Epoll]) -> None:
+def test_a_turn_is_bounded_and_never_waits(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     epoll = scripted()
     lean.doRead()
     assert epoll.asked == [(0, lean_module.EVENTS_PER_TURN)]
 
 
 def test_a_new_connection_under_the_number_of_one_that_ended_hears_nothing_of_its_end(
-    lean: LeanReactor, scripted: Callable[..., Epoll]
+    lean: EpollReactor, scripted: Callable[..., Epoll]
 ) -> None:
     scripted((5, select.EPOLLIN), (6, select.EPOLLHUP))
     old, new = Descriptor(6), Descriptor(6)
@@ -329,7 +331,7 @@ def test_a_new_connection_under_the_number_of_one_that_ended_hears_nothing_of_it
     assert new.lost
 
 
-def test_what_ends_while_it_is_read_is_not_written_to(lean: LeanReactor, scripted: Callable[..., Epoll]) -> None:
+def test_what_ends_while_it_is_read_is_not_written_to(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     scripted((5, select.EPOLLIN | select.EPOLLOUT))
 
     def end() -> None:
@@ -344,7 +346,7 @@ def test_what_ends_while_it_is_read_is_not_written_to(lean: LeanReactor, scripte
 
 
 @pytest.mark.parametrize("event", [select.EPOLLHUP, select.EPOLLERR, select.EPOLLHUP | select.EPOLLERR])
-def test_a_connection_that_broke_ends(lean: LeanReactor, scripted: Callable[..., Epoll], event: int) -> None:
+def test_a_connection_that_broke_ends(lean: EpollReactor, scripted: Callable[..., Epoll], event: int) -> None:
     scripted((5, event))
     each = Descriptor(5)
     lean.addReader(each)
@@ -355,7 +357,7 @@ def test_a_connection_that_broke_ends(lean: LeanReactor, scripted: Callable[...,
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_works_over_lean_connections(doors: Doors, lean: LeanReactor, tmp_path: Path) -> None:
+async def test_tls_works_over_lean_connections(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     made: list[Near] = []
 
@@ -381,7 +383,7 @@ async def test_tls_works_over_lean_connections(doors: Doors, lean: LeanReactor, 
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_a_connection_can_turn_to_tls_later(doors: Doors, lean: LeanReactor, tmp_path: Path) -> None:
+async def test_a_connection_can_turn_to_tls_later(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     certificate = ssl.PrivateCertificate.loadPEM(pem.read_bytes())
 
@@ -402,7 +404,7 @@ async def test_a_connection_can_turn_to_tls_later(doors: Doors, lean: LeanReacto
 
 @pytest_twisted.ensureDeferred
 async def test_it_serves_client_endpoints_unix_ports_and_timers_as_the_reactor_does(
-    doors: Doors, lean: LeanReactor, tmp_path: Path
+    doors: Doors, lean: EpollReactor, tmp_path: Path
 ) -> None:
     port = await doors.listen(f"unix:{tmp_path}/s", factory(echo), lean)
     remote = await doors.connect(f"unix:{port.getHost().name.decode()}", using=lean)
@@ -422,7 +424,7 @@ async def test_it_serves_client_endpoints_unix_ports_and_timers_as_the_reactor_d
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_peer_that_resets_a_connection_that_is_not_read_from_is_noticed(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_peer_that_resets_a_connection_that_is_not_read_from_is_noticed(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
 
     def answer(near: Near, data: bytes) -> None:
@@ -439,7 +441,7 @@ async def test_a_peer_that_resets_a_connection_that_is_not_read_from_is_noticed(
 
 
 @pytest_twisted.ensureDeferred
-async def test_when_the_reactor_stops_every_connection_hears_of_it(doors: Doors, lean: LeanReactor) -> None:
+async def test_when_the_reactor_stops_every_connection_hears_of_it(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
     port = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Raising), lean)
     remotes = [await doors.dial(port) for _ in range(2)]
@@ -455,4 +457,4 @@ async def test_when_the_reactor_stops_every_connection_hears_of_it(doors: Doors,
 
 def test_without_epoll_the_reactor_itself_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(select, "epoll")
-    assert lean_reactor(reactor) is reactor
+    assert epoll_reactor(reactor) is reactor

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
     from tests.net.sockets import Doors
 
 old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
@@ -32,7 +32,7 @@ BIG = bytes(range(256)) * (32 * 1024)  # 8 MiB
 class Dialler:
     """A door of the real reactor, and lean connections to it."""
 
-    def __init__(self, doors: Doors, lean: LeanReactor) -> None:
+    def __init__(self, doors: Doors, lean: EpollReactor) -> None:
         self.doors = doors
         self.lean = lean
         self.doors_side = Remote()
@@ -59,7 +59,7 @@ class Dialler:
 
 
 @pytest_twisted.async_yield_fixture
-async def dialler(doors: Doors, lean: LeanReactor) -> AsyncIterator[Dialler]:
+async def dialler(doors: Doors, lean: EpollReactor) -> AsyncIterator[Dialler]:
     made = Dialler(doors, lean)
     yield made
     for each in (made.doors_side, *made.near):

@@ -13,7 +13,7 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.python.failure import Failure
 
 from hypercache.net.reactor import epoll as lean_module
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import EpollReactor
 from tests.net.sockets import turns, until
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class Turns:
     """A lean reactor whose turns are the test's."""
 
-    def __init__(self, lean: LeanReactor) -> None:
+    def __init__(self, lean: EpollReactor) -> None:
         self.lean = lean
         self.seen: list[Any] = []
 
@@ -40,7 +40,7 @@ class Turns:
 
 
 @pytest.fixture
-def a_turn(lean: LeanReactor) -> Iterator[Turns]:
+def a_turn(lean: EpollReactor) -> Iterator[Turns]:
     real: Any = reactor
     # Else the real reactor has turns of it, too.
     real.removeReader(lean)
@@ -142,7 +142,7 @@ def test_a_call_that_raises_ends_alone(a_turn: Turns) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_threads_hand_over_runs_once_and_in_their_order_on_the_loop(lean: LeanReactor) -> None:
+async def test_what_threads_hand_over_runs_once_and_in_their_order_on_the_loop(lean: EpollReactor) -> None:
     seen: list[tuple[int, int]] = []
     loop = threading.get_ident()
     strange: list[int] = []
@@ -169,7 +169,7 @@ async def test_what_threads_hand_over_runs_once_and_in_their_order_on_the_loop(l
 
 
 @pytest_twisted.ensureDeferred
-async def test_when_it_is_closed_the_real_reactor_takes_what_threads_hand_over(lean: LeanReactor) -> None:
+async def test_when_it_is_closed_the_real_reactor_takes_what_threads_hand_over(lean: EpollReactor) -> None:
     real: Any = reactor
     real.removeReader(lean)
     seen: list[int] = []

@@ -16,7 +16,7 @@ from twisted.internet.epollreactor import EPollReactor
 
 from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor import epoll as lean_module
-from hypercache.net.reactor.epoll import SHARED_TURN_SECONDS, LeanReactor
+from hypercache.net.reactor.epoll import SHARED_TURN_SECONDS, EpollReactor
 from tests.net.reactor.test_event_loop import ACT, Served
 from tests.resp.exchange import request
 
@@ -35,7 +35,7 @@ class Alone(Served):
     def __init__(self) -> None:
         super().__init__()
         self.real: Any = EPollReactor()
-        self.lean = LeanReactor(self.real, alone=True)
+        self.lean = EpollReactor(self.real, alone=True)
         self.epoll.close()
         self.epoll, self.door = self.lean._epoll, self.lean.door
         self.client = self.connect()
@@ -81,7 +81,7 @@ def test_a_command_that_python_runs_may_have_used_the_real_reactor(alone: Alone)
     assert alone.is_ended_by(lambda: alone.real.callLater(0, tuple), request("INFO"))
 
 
-def waits_of(lean: LeanReactor) -> list[float]:
+def waits_of(lean: EpollReactor) -> list[float]:
     """Return for how long each turn of two iterations may keep the thread while requests keep coming."""
     waits: list[float] = []
 
@@ -111,7 +111,7 @@ def test_turns_are_short_if_the_real_reactor_has_sockets_of_its_own(alone: Alone
 @pytest.mark.usefixtures("alone")
 def test_turns_are_short_on_asyncio_whose_timers_and_sockets_twisted_cannot_see() -> None:
     with closing(asyncio.new_event_loop()) as loop:
-        lean = LeanReactor(AsyncioSelectorReactor(loop), alone=True)
+        lean = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
         assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
         lean.end()
 
@@ -120,7 +120,7 @@ def test_turns_are_short_on_asyncio_whose_timers_and_sockets_twisted_cannot_see(
 def test_turns_are_short_and_a_warning_is_logged_if_twisted_hides_its_own_readers(logged: Sequence[dict[str, Any]]) -> None:
     real: Any = EPollReactor()
     del real._internalReaders
-    lean = LeanReactor(real, alone=True)
+    lean = EpollReactor(real, alone=True)
     assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
     assert [event["names"] for event in logged] == ["reactor._internalReaders"]
     lean.end()

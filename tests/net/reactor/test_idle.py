@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 
 from hypercache.limits import REST_AFTER_SECONDS, REST_TICK_SECONDS
-from hypercache.net.reactor.idle import Rest
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.idle import IdleDetector
+from hypercache.net.reactor.periodic import PeriodicTask
 
 INTERVAL_SECONDS = 0.125
 
@@ -16,17 +16,17 @@ class Process(Clock):
         super().__init__()
         self.began = 0.0
         self.asked: int | None = 0
-        self.rest = Rest(self)
+        self.rest = IdleDetector(self)
         self.rest.activity = lambda: self.asked
-        Duty(self.rest.look, self, rests=True).start(INTERVAL_SECONDS)
+        PeriodicTask(self.rest.look, self, rests=True).start(INTERVAL_SECONDS)
 
     def run(self, seconds: float) -> None:
         self.pump([INTERVAL_SECONDS] * round(seconds / INTERVAL_SECONDS))
 
 
-def counted(process: Process, *, rests: bool = True) -> tuple[Duty, list[float]]:
+def counted(process: Process, *, rests: bool = True) -> tuple[PeriodicTask, list[float]]:
     times: list[float] = []
-    duty = Duty(lambda: times.append(process.seconds()), process, rests=rests)
+    duty = PeriodicTask(lambda: times.append(process.seconds()), process, rests=rests)
     duty.start(INTERVAL_SECONDS, now=False)
     return duty, times
 

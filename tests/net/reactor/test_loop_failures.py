@@ -17,7 +17,7 @@ from tests.resp.exchange import request
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 PLACE = "tcp:0:interface=127.0.0.1"
 SECONDS = 20.0
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.usefixtures("logged")
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
 @pytest_twisted.ensureDeferred
 async def test_the_loop_goes_on_and_reports_the_change_again(
-    doors: Doors, lean: LeanReactor, logged: Sequence[dict[str, Any]], error: type[BaseException]
+    doors: Doors, lean: EpollReactor, logged: Sequence[dict[str, Any]], error: type[BaseException]
 ) -> None:
     factory = client_factory()
     factory.server.keyspace.start_journals(lambda _: None)
@@ -54,7 +54,7 @@ async def test_the_loop_goes_on_and_reports_the_change_again(
 
 
 @pytest_twisted.ensureDeferred
-async def test_any_exception_of_one_connection_closes_only_that_one(doors: Doors, lean: LeanReactor) -> None:
+async def test_any_exception_of_one_connection_closes_only_that_one(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     port = await doors.listen(PLACE, factory, lean)
     failing, other = await doors.dial(port), await doors.dial(port)
@@ -71,7 +71,7 @@ async def test_any_exception_of_one_connection_closes_only_that_one(doors: Doors
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_loop_that_keeps_failing_reports_it(lean: LeanReactor, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_loop_that_keeps_failing_reports_it(lean: EpollReactor, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts: list[None] = []
     reported: list[int] = []
 

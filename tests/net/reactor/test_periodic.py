@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 import hypercache
 from hypercache.limits import DUTY_REPORTS_SECONDS
-from hypercache.net.reactor.periodic import Duty
+from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,7 +28,7 @@ def test_a_duty_that_fails_is_done_again(logged: Sequence[dict[str, Any]]) -> No
             raise NO_DESCRIPTOR
         return fail(NO_DESCRIPTOR) if len(times) == 2 else None
 
-    duty = Duty(work, clock)
+    duty = PeriodicTask(work, clock)
     duty.start(1.0)
     clock.pump([1.0] * 3)
     assert times == [0, 1, 2, 3]
@@ -41,7 +41,7 @@ def test_a_duty_that_fails_is_done_again(logged: Sequence[dict[str, Any]]) -> No
 
 def test_a_fault_that_lasts_is_told_now_and_then(logged: Sequence[dict[str, Any]]) -> None:
     clock = Clock()
-    duty = Duty(lambda: 1 / 0, clock)
+    duty = PeriodicTask(lambda: 1 / 0, clock)
     duty.start(0.5)
     clock.pump([0.5] * int(2 * DUTY_REPORTS_SECONDS))
     assert len(logged) == 2
@@ -54,7 +54,7 @@ def test_an_answer_that_comes_later_is_waited_for() -> None:
         answers.append(Deferred())
         return answers[-1]
 
-    duty = Duty(work, clock)
+    duty = PeriodicTask(work, clock)
     duty.start(1.0, now=False)
     clock.pump([1.0] * 3)
     assert len(answers) == 1
@@ -65,7 +65,7 @@ def test_an_answer_that_comes_later_is_waited_for() -> None:
 
 def test_times_that_have_passed_are_left_out() -> None:
     clock, times = Clock(), []
-    duty = Duty(lambda: times.append(clock.seconds()), clock)
+    duty = PeriodicTask(lambda: times.append(clock.seconds()), clock)
     duty.start(1.0)
     clock.advance(3.5)
     clock.pump([0.25] * 8)
@@ -79,7 +79,7 @@ def test_a_duty_may_stop_itself_and_be_begun_anew() -> None:
         times.append(clock.seconds())
         duty.stop()
 
-    duty = Duty(work, clock)
+    duty = PeriodicTask(work, clock)
     duty.start(1.0, now=False)
     clock.pump([1.0] * 3)
     assert (times, duty.running) == ([1], False)
@@ -95,7 +95,7 @@ def test_what_an_earlier_start_waits_for_begins_nothing_in_a_later_one() -> None
         answers.append(Deferred())
         return answers[-1]
 
-    duty = Duty(work, clock)
+    duty = PeriodicTask(work, clock)
     duty.start(1.0)
     duty.stop()
     duty.start(1.0)
@@ -115,7 +115,7 @@ def test_duties_of_one_interval_are_done_at_the_same_moments() -> None:
     clock.advance(7.0625)
     done: list[tuple[str, float]] = []
     for name in "ab":
-        Duty(lambda name=name: done.append((name, clock.seconds())), clock).start(0.25, now=False)
+        PeriodicTask(lambda name=name: done.append((name, clock.seconds())), clock).start(0.25, now=False)
         clock.advance(0.0625)
     clock.pump([0.0625] * 12)
     assert done[-4:] == [("a", 7.5), ("b", 7.5), ("a", 7.75), ("b", 7.75)]

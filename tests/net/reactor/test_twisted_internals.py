@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from hypercache.limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.reactor import twisted_internals
-from hypercache.net.reactor.epoll import LeanReactor, LeanServer
+from hypercache.net.reactor.epoll import DirectServer, EpollReactor
 from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import BasicTLSTransport, TLSTransport
 from tests.certificates import TestAuthority
@@ -37,7 +37,7 @@ def test_the_installed_twisted_has_all_that_is_needed(logged: Sequence[dict[str,
 
 @pytest_twisted.ensureDeferred
 async def test_replies_keep_their_order_without_a_look_at_twisteds_buffers(
-    doors: Doors, lean: LeanReactor, monkeypatch: pytest.MonkeyPatch
+    doors: Doors, lean: EpollReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hidden(name: str) -> property:
         def read(transport: Any) -> Any:
@@ -47,7 +47,7 @@ async def test_replies_keep_their_order_without_a_look_at_twisteds_buffers(
         return property(read, lambda transport, value: vars(transport).__setitem__(name, value))
 
     for name in ("_tempDataBuffer", "dataBuffer", "_writeDisconnected"):
-        monkeypatch.setattr(LeanServer, name, hidden(name), raising=False)
+        monkeypatch.setattr(DirectServer, name, hidden(name), raising=False)
     remote = await doors.dial(await doors.listen(PLACE, client_factory(), lean))
     values = [b"a", os.urandom(8 << 20), b"b"]
     remote.transport.write(b"".join(request("ECHO", value) for value in values))
@@ -63,7 +63,7 @@ async def test_tls_falls_back_to_the_public_interface_and_still_limits_handshake
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock)
     assert tls.server(Nears()).protocol is TLSTransport
     monkeypatch.setattr(twisted_internals, "_TLS_ATTRIBUTES", ("_renamed",))
-    lean = LeanReactor(reactor)
+    lean = EpollReactor(reactor)
     assert [event["names"] for event in logged if "names" in event] == ["TLSMemoryBIOProtocol._renamed"]
     factory = tls.server(client_factory())
     assert factory.protocol is BasicTLSTransport
@@ -81,7 +81,7 @@ async def test_tls_falls_back_to_the_public_interface_and_still_limits_handshake
 @pytest.mark.parametrize("inherited", [False, True])
 @pytest_twisted.ensureDeferred
 async def test_unix_and_inherited_sockets_are_served_by_the_loop(
-    doors: Doors, lean: LeanReactor, tmp_path: Path, inherited: bool
+    doors: Doors, lean: EpollReactor, tmp_path: Path, inherited: bool
 ) -> None:
     factory, path = client_factory(), str(tmp_path / "s")
     if inherited:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
     from hypercache.net.resp_server.protocol import ClientFactory
 
 PLACE = "tcp:0:interface=127.0.0.1"
@@ -48,7 +48,7 @@ WAYS = [kill, stop, time_out, quit_]
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
 async def test_an_idle_client_reads_the_end_of_file(
-    doors: Doors, lean: LeanReactor, end: Callable[[ClientFactory, Any], None]
+    doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     factory = client_factory()
     remote = await doors.dial(await doors.listen(PLACE, factory, lean))
@@ -63,7 +63,7 @@ async def test_an_idle_client_reads_the_end_of_file(
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
 async def test_replies_that_were_under_way_come_before_the_end(
-    doors: Doors, lean: LeanReactor, end: Callable[[ClientFactory, Any], None]
+    doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     factory = client_factory()
     # So much is in the kernel's buffers, where a reset would leave it.
@@ -81,7 +81,7 @@ async def test_replies_that_were_under_way_come_before_the_end(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_subscriber_is_told_what_was_published_before_the_node_stops(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_subscriber_is_told_what_was_published_before_the_node_stops(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     channels = factory.server.channels
     channels.clock = lean
@@ -96,7 +96,7 @@ async def test_a_subscriber_is_told_what_was_published_before_the_node_stops(doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_is_cut_for_not_reading_finds_what_was_sent_and_the_end(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_client_that_is_cut_for_not_reading_finds_what_was_sent_and_the_end(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=1 << 20, output_stall=0.2)
     value = bytes(64 << 20)
     factory.server.keyspace.by_index(0).put(b"k", value)
@@ -113,7 +113,7 @@ async def test_a_client_that_is_cut_for_not_reading_finds_what_was_sent_and_the_
 
 
 @pytest_twisted.ensureDeferred
-async def test_whoever_killed_a_client_is_answered_after_its_end(doors: Doors, lean: LeanReactor) -> None:
+async def test_whoever_killed_a_client_is_answered_after_its_end(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     port = await doors.listen(PLACE, factory, lean)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as killed:
@@ -127,7 +127,9 @@ async def test_whoever_killed_a_client_is_answered_after_its_end(doors: Doors, l
 
 @pytest.mark.parametrize("asked", [request(b"PING"), request(b"GET", b"k"), request(b"SUBSCRIBE", b"a")])
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_is_gone_leaves_nothing_to_the_garbage_collector(doors: Doors, lean: LeanReactor, asked: bytes) -> None:
+async def test_a_client_that_is_gone_leaves_nothing_to_the_garbage_collector(
+    doors: Doors, lean: EpollReactor, asked: bytes
+) -> None:
     factory = client_factory()
     factory.server.keyspace.by_index(0).put(b"k", bytes(8 << 20))
     port = await doors.listen(PLACE, factory, lean)
@@ -148,7 +150,9 @@ async def test_a_client_that_is_gone_leaves_nothing_to_the_garbage_collector(doo
 @pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
-async def test_tls_says_goodbye(doors: Doors, lean: LeanReactor, tmp_path: Path, end: Callable[[ClientFactory, Any], None]) -> None:
+async def test_tls_says_goodbye(
+    doors: Doors, lean: EpollReactor, tmp_path: Path, end: Callable[[ClientFactory, Any], None]
+) -> None:
     pem = write_certificate(tmp_path)
     factory = client_factory()
     port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)

@@ -23,7 +23,7 @@ from tests.resp.exchange import request
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
     from hypercache.net.resp_server.protocol import ClientFactory
 
 PLACE = "tcp:0:interface=127.0.0.1"
@@ -51,7 +51,7 @@ def ask(factory: ClientFactory, *requests: bytes) -> bytes:
 @pytest.mark.parametrize("kind", ["tcp", "unix", "tls"])
 @pytest_twisted.ensureDeferred
 async def test_a_waiting_client_that_closes_is_dropped(
-    doors: Doors, lean: LeanReactor, tmp_path: Path, kind: str, paused: bool, behind: bytes
+    doors: Doors, lean: EpollReactor, tmp_path: Path, kind: str, paused: bool, behind: bytes
 ) -> None:
     factory = blocking_factory()
     remote: Any
@@ -75,7 +75,7 @@ async def test_a_waiting_client_that_closes_is_dropped(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(doors: Doors, lean: EpollReactor) -> None:
     factory = blocking_factory()
     port = await doors.listen(PLACE, factory, lean)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as gone:
@@ -131,7 +131,7 @@ def test_a_blocked_client_that_exceeds_the_query_buffer_is_disconnected() -> Non
     ],
 )
 @pytest_twisted.ensureDeferred
-async def test_keepalive_follows_the_setting(doors: Doors, lean: LeanReactor, limits: dict[str, int], expected: list[int]) -> None:
+async def test_keepalive_follows_the_setting(doors: Doors, lean: EpollReactor, limits: dict[str, int], expected: list[int]) -> None:
     factory = client_factory(**limits)
     remote: Remote = await doors.dial(await doors.listen(PLACE, factory, lean))
     remote.transport.write(request("PING"))

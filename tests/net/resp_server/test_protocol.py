@@ -22,7 +22,7 @@ from tests.net.sockets import Doors, Remote, turns, until, write_certificate
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 PLACE = "tcp:0:interface=127.0.0.1"
 MIB = 1 << 20
@@ -68,7 +68,7 @@ def store_of(factory: ClientFactory) -> Any:
 
 @pytest.mark.parametrize("place", [PLACE, "tcp6:0:interface=\\:\\:1"])
 @pytest_twisted.ensureDeferred
-async def test_commands_are_served_over_ipv4_and_ipv6(doors: Doors, lean: LeanReactor, place: str) -> None:
+async def test_commands_are_served_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, place: str) -> None:
     factory = client_factory()
     port = await doors.listen(place, factory, lean)
     remote = await doors.dial(port)
@@ -95,7 +95,7 @@ def test_a_command_that_comes_by_single_bytes_is_run_once_whole() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors, lean: LeanReactor) -> None:
+async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     port = await doors.listen(PLACE, factory, lean)
     big, other = await doors.dial(port), await doors.dial(port)
@@ -113,7 +113,7 @@ async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors,
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_never_reads_is_paused_then_cut(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_client_that_never_reads_is_paused_then_cut(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=MIB, output_max=64 * MIB, output_stall=0.3)
     store_of(factory).put(b"k", bytes(100_000))
     port = await doors.listen(PLACE, factory, lean)
@@ -190,7 +190,7 @@ def test_a_slow_reader_that_makes_progress_is_not_cut_and_one_that_stops_is() ->
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: EpollReactor) -> None:
     # Slower than what the kernel reports as room: only its own count shows that anything is read.
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=100.0)
@@ -231,7 +231,7 @@ def test_quit_closes_after_all_replies(blocked: bool) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_quit_behind_a_large_reply_ends_the_connection_of_a_slow_reader(doors: Doors, lean: LeanReactor) -> None:
+async def test_quit_behind_a_large_reply_ends_the_connection_of_a_slow_reader(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
     store_of(factory).put(b"k", value)
@@ -248,7 +248,7 @@ async def test_quit_behind_a_large_reply_ends_the_connection_of_a_slow_reader(do
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_clients_are_served_and_quit(doors: Doors, lean: LeanReactor, tmp_path: Path) -> None:
+async def test_tls_clients_are_served_and_quit(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     factory = client_factory()
     value = bytes(4 * MIB)
@@ -274,7 +274,7 @@ def test_a_closing_client_that_does_not_read_its_last_replies_is_cut() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_clients_over_the_maximum_are_told_and_closed(doors: Doors, lean: LeanReactor) -> None:
+async def test_clients_over_the_maximum_are_told_and_closed(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(max_clients=2)
     port = await doors.listen(PLACE, factory, lean)
     first, second = await doors.dial(port), await doors.dial(port)
@@ -446,7 +446,7 @@ def test_waiting_out_a_pause_runs_no_command_again_and_again() -> None:
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_2000_idle_connections_cost_next_to_nothing(doors: Doors, lean: LeanReactor) -> None:
+async def test_2000_idle_connections_cost_next_to_nothing(doors: Doors, lean: EpollReactor) -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

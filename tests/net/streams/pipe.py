@@ -78,7 +78,7 @@ class Side:
             self.other.updates += 1
             self.other.streams.credited(frame)
         else:
-            self.other.streams.was_reset(frame)
+            self.other.streams.reset_received(frame)
 
     def take(self, stream_id: int, size: int, body: bytes) -> None:
         stream = self.streams.arrived(stream_id, size)

@@ -228,7 +228,7 @@ def test_where_others_hold_all_of_it_and_are_over_the_newest_is_given_up(small_s
     assert stream is not None
     stream.finish()
     listener.pump()
-    listener.streams.was_reset(StreamReset(1, FINISHED, ""))
+    listener.streams.reset_received(StreamReset(1, FINISHED, ""))
     assert len(listener.streams) == 0
     assert listener.streams.arrived(3, 10) is None
     assert resets(listener) == [(3, OVERLOADED)]

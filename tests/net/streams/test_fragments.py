@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
 from hypercache.limits import MIB, TRANSFER_MIN_BYTES, TRANSFERS_MAX_COUNT
-from hypercache.net.streams.fragments import HeldParts
+from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import Part, encode_extension
@@ -114,7 +114,7 @@ def test_of_a_message_that_was_not_whole_when_the_link_was_lost_nothing_is_left(
 
 def test_where_all_links_hold_too_much_the_peer_is_told_to_come_again_and_stops_sending() -> None:
     pair = Pair()
-    pair.far.factory.parts = HeldParts(2 * MIB)
+    pair.far.factory.parts = ReassemblyBudget(2 * MIB)
     pair.far.factory.parts.held = MIB + 1
     pair.ask(bytes(MIB))
     pair.settle()
@@ -129,7 +129,7 @@ def test_where_all_links_hold_too_much_the_peer_is_told_to_come_again_and_stops_
 
 def test_an_answer_without_room_is_no_answer_since_what_was_asked_may_have_been_done() -> None:
     pair = Pair(lambda context, message: CommandReply(bytes(MIB)))
-    pair.near.factory.parts = HeldParts(MIB)
+    pair.near.factory.parts = ReassemblyBudget(MIB)
     pair.near.factory.parts.held = 1
     pair.command(b"v")
     pair.settle()

@@ -254,8 +254,8 @@ def test_ends_that_cross_end_the_stream_once(first: int, second: int) -> None:
     settle(dialler, listener)
     assert len(dialler.streams) == len(listener.streams) == 0
     # A word about it that comes late meets nothing.
-    dialler.streams.was_reset(StreamReset(1, CANCELLED, ""))
-    listener.streams.was_reset(StreamReset(1, FINISHED, ""))
+    dialler.streams.reset_received(StreamReset(1, CANCELLED, ""))
+    listener.streams.reset_received(StreamReset(1, FINISHED, ""))
     assert not dialler.urgent
     assert not listener.urgent
 
@@ -280,7 +280,7 @@ def test_the_end_of_a_half_is_told_once() -> None:
     listener.take(1, 10, b"a")
     listener.met[1].on_end = ends.append
     for _ in range(2):
-        listener.streams.was_reset(StreamReset(1, FINISHED, ""))
+        listener.streams.reset_received(StreamReset(1, FINISHED, ""))
     assert ends == [FINISHED]
 
 
@@ -299,7 +299,7 @@ def test_messages_behind_the_end_of_a_half_are_dropped_and_counted() -> None:
     listener = Side(dialled=False)
     listener.holds = lambda stream_id: True
     listener.take(1, 10, b"a")
-    listener.streams.was_reset(StreamReset(1, FINISHED, ""))
+    listener.streams.reset_received(StreamReset(1, FINISHED, ""))
     listener.take(1, 10, b"b")
     assert listener.got[1] == [b"a"]
     assert listener.metrics.refused_stream_messages == 1

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from twisted.web.iweb import IRequest
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 MIB = 1 << 20
 
@@ -77,7 +77,7 @@ def work(client: redis.Redis) -> tuple[Any, ...]:
 
 @pytest_twisted.ensureDeferred
 async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates_on_both_sides(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, files: Files
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, files: Files
 ) -> None:
     own = authority.client()
     factory = client_factory()
@@ -107,7 +107,7 @@ async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates
 
 @pytest_twisted.ensureDeferred
 async def test_a_client_is_the_user_that_its_certificate_names_where_there_is_one(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, files: Files
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, files: Files
 ) -> None:
     factory = client_factory()
     factory.user_of = partial(user_in, by="common-name")
@@ -128,7 +128,7 @@ async def test_a_client_is_the_user_that_its_certificate_names_where_there_is_on
 
 @pytest_twisted.ensureDeferred
 async def test_a_slow_reader_of_a_large_reply_gets_it_over_tls_and_is_closed_behind_it(
-    doors: Doors, lean: LeanReactor, files: Files
+    doors: Doors, lean: EpollReactor, files: Files
 ) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
@@ -147,7 +147,7 @@ async def test_a_slow_reader_of_a_large_reply_gets_it_over_tls_and_is_closed_beh
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_too_many_is_told_so_over_tls(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_a_client_too_many_is_told_so_over_tls(doors: Doors, lean: EpollReactor, files: Files) -> None:
     factory = client_factory(max_clients=0)
     port = await doors.listen(PLACE, resp_tls(files).server(factory), lean)
     remote = await dial_with(doors, port, context(files))
@@ -156,7 +156,7 @@ async def test_a_client_too_many_is_told_so_over_tls(doors: Doors, lean: LeanRea
 
 
 @pytest_twisted.ensureDeferred
-async def test_handshakes_that_do_not_finish_take_the_door_from_nobody(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_handshakes_that_do_not_finish_take_the_door_from_nobody(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     factory = client_factory()
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock, handshakes_max=50, handshake_timeout=3.0)
@@ -172,7 +172,7 @@ async def test_handshakes_that_do_not_finish_take_the_door_from_nobody(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_plain_resp_and_plain_http_on_tls_doors_are_named_and_closed(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_plain_resp_and_plain_http_on_tls_doors_are_named_and_closed(doors: Doors, lean: EpollReactor, files: Files) -> None:
     resp, admin = resp_tls(files), PortTLS(files.settings(clients="none"), "admin_tls", clock=reactor)
     resp_port = await doors.listen(PLACE, resp.server(client_factory()), lean)
     admin_port = await doors.listen(PLACE, admin.server(site()))
@@ -221,7 +221,7 @@ KINDS: dict[str, tuple[Callable[[], Any], bytes, bytes]] = {
 @pytest.mark.parametrize("section", KINDS)
 @pytest_twisted.ensureDeferred
 async def test_tls_on_a_plain_door_is_named_in_one_line_and_closed_and_others_are_served(
-    doors: Doors, lean: LeanReactor, files: Files, section: str
+    doors: Doors, lean: EpollReactor, files: Files, section: str
 ) -> None:
     make, question, answer = KINDS[section]
     door = PlainPort(make(), section, reactor)
@@ -242,7 +242,7 @@ async def test_tls_on_a_plain_door_is_named_in_one_line_and_closed_and_others_ar
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_plain_door_gets_out_of_the_way_after_the_first_bytes(doors: Doors, lean: LeanReactor) -> None:
+async def test_a_plain_door_gets_out_of_the_way_after_the_first_bytes(doors: Doors, lean: EpollReactor) -> None:
     nears = Nears()
     port = await doors.listen(PLACE, PlainPort(nears, "resp", reactor), lean)
     remote = await doors.dial(port)
@@ -255,7 +255,7 @@ async def test_a_plain_door_gets_out_of_the_way_after_the_first_bytes(doors: Doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_door_over_a_tls_endpoint_of_twisted_is_no_plain_one(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_a_door_over_a_tls_endpoint_of_twisted_is_no_plain_one(doors: Doors, lean: EpollReactor, files: Files) -> None:
     nears = Nears()
     inner = PlainPort(nears, "resp", reactor)
     port = await doors.listen(PLACE, resp_tls(files).server(inner), lean)

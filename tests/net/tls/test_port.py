@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from OpenSSL import SSL
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 
 def node_tls(authority: TestAuthority, node_id: int, *, clients: str = "require", minimum: str = "1.2", **times: float) -> PortTLS:
@@ -46,7 +46,7 @@ async def is_served(doors: Doors, port: Any, tls: PortTLS) -> bool:
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
 async def test_two_nodes_talk_and_each_knows_the_other_by_its_certificate(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, version: str
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
     listener = PortTLS(files.settings(), "cluster_tls", clock=reactor)
@@ -70,7 +70,7 @@ async def test_two_nodes_talk_and_each_knows_the_other_by_its_certificate(
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
 async def test_both_ends_are_bound_to_the_same_channel_and_each_connection_to_another(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, version: str
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
     nears = Nears()
@@ -87,7 +87,7 @@ async def test_both_ends_are_bound_to_the_same_channel_and_each_connection_to_an
 
 
 @pytest_twisted.ensureDeferred
-async def test_without_tls_nothing_is_bound_and_nobody_named(doors: Doors, lean: LeanReactor) -> None:
+async def test_without_tls_nothing_is_bound_and_nobody_named(doors: Doors, lean: EpollReactor) -> None:
     port = await doors.listen(PLACE, Nears(), lean)
     remote = await doors.dial(port)
     for transport in (remote.transport, Wire()):
@@ -148,7 +148,7 @@ REFUSALS = [
 @pytest_twisted.ensureDeferred
 async def test_who_may_not_get_in_is_refused_with_one_line_and_the_port_serves_on(
     doors: Doors,
-    lean: LeanReactor,
+    lean: EpollReactor,
     authority: TestAuthority,
     tmp_path: Path,
     make: Callable[[TestAuthority, TestAuthority], SSL.Context],
@@ -170,7 +170,7 @@ async def test_who_may_not_get_in_is_refused_with_one_line_and_the_port_serves_o
 
 
 @pytest_twisted.ensureDeferred
-async def test_minimum_1_3_refuses_1_2(doors: Doors, lean: LeanReactor, authority: TestAuthority) -> None:
+async def test_minimum_1_3_refuses_1_2(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
     port = await doors.listen(PLACE, node_tls(authority, 1, minimum="1.3").server(Nears()), lean)
     with logged("failed") as lines:
         remote = await dial_with(doors, port, context(authority.node(1), authority.node(2), version="1.2"))
@@ -182,7 +182,7 @@ async def test_minimum_1_3_refuses_1_2(doors: Doors, lean: LeanReactor, authorit
 @pytest.mark.parametrize("clients", ["none", "optional"])
 @pytest_twisted.ensureDeferred
 async def test_where_certificates_are_not_required_a_client_without_one_is_served(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, clients: str
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, clients: str
 ) -> None:
     nears = Nears()
     port = await doors.listen(PLACE, node_tls(authority, 1, clients=clients).server(nears), lean)
@@ -194,7 +194,7 @@ async def test_where_certificates_are_not_required_a_client_without_one_is_serve
 
 @pytest_twisted.ensureDeferred
 async def test_where_certificates_are_optional_one_that_is_shown_must_be_good(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, tmp_path: Path
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     nears = Nears()
     port = await doors.listen(PLACE, node_tls(authority, 1, clients="optional").server(nears), lean)
@@ -209,7 +209,7 @@ async def test_where_certificates_are_optional_one_that_is_shown_must_be_good(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_clients_certificate_names_no_node(doors: Doors, lean: LeanReactor, authority: TestAuthority) -> None:
+async def test_a_clients_certificate_names_no_node(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
     nears = Nears()
     port = await doors.listen(PLACE, node_tls(authority, 1).server(nears), lean)
     remote = await dial_with(doors, port, context(authority.node(1), authority.client()))
@@ -233,7 +233,7 @@ async def dial_fails(doors: Doors, port: Any, tls: PortTLS) -> str:
 
 @pytest_twisted.ensureDeferred
 async def test_a_dialler_refuses_a_listener_whose_certificate_is_not_good(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, tmp_path: Path
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     dialler = node_tls(authority, 2)
     foreign = node_tls(TestAuthority(tmp_path, "other"), 1, clients="none")
@@ -252,7 +252,7 @@ async def test_a_dialler_refuses_a_listener_whose_certificate_is_not_good(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_dialler_learns_that_the_port_has_no_tls(doors: Doors, lean: LeanReactor, authority: TestAuthority) -> None:
+async def test_a_dialler_learns_that_the_port_has_no_tls(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
     class Babbler(Nears):
         def buildProtocol(self, addr: Any) -> Any:
             near = super().buildProtocol(addr)
@@ -294,7 +294,7 @@ PLAIN = {
 @pytest.mark.parametrize("what", PLAIN)
 @pytest_twisted.ensureDeferred
 async def test_plain_text_on_a_tls_port_is_named_in_one_line_and_closed(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, what: str
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, what: str
 ) -> None:
     data, reason = PLAIN[what]
     listener = node_tls(authority, 1)
@@ -311,7 +311,7 @@ async def test_plain_text_on_a_tls_port_is_named_in_one_line_and_closed(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_scanner_that_sends_nothing_leaves_no_line(doors: Doors, lean: LeanReactor, authority: TestAuthority) -> None:
+async def test_a_scanner_that_sends_nothing_leaves_no_line(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
     listener = node_tls(authority, 1)
     nears = Nears()
     port = await doors.listen(PLACE, listener.server(nears), lean)
@@ -330,7 +330,7 @@ async def test_a_scanner_that_sends_nothing_leaves_no_line(doors: Doors, lean: L
 @pytest.mark.parametrize(("data", "what"), [(beat(1), "plain HyperCache frames"), (PLAIN["HTTP"][0], "plain HTTP")])
 @pytest_twisted.ensureDeferred
 async def test_plain_text_on_the_clusters_tls_port_is_logged_once_and_counted_by_the_link(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority, data: bytes, what: str
+    doors: Doors, lean: EpollReactor, authority: TestAuthority, data: bytes, what: str
 ) -> None:
     listener = node_tls(authority, 1)
     peers = peer_factory()
@@ -350,7 +350,7 @@ async def test_plain_text_on_the_clusters_tls_port_is_logged_once_and_counted_by
 
 @pytest_twisted.ensureDeferred
 async def test_a_link_without_a_certificate_is_logged_once_and_counted_by_the_link(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority
+    doors: Doors, lean: EpollReactor, authority: TestAuthority
 ) -> None:
     listener = node_tls(authority, 1)
     peers = peer_factory()
@@ -365,7 +365,7 @@ async def test_a_link_without_a_certificate_is_logged_once_and_counted_by_the_li
 
 @pytest_twisted.ensureDeferred
 async def test_tls_on_the_clusters_plain_port_is_logged_once_and_closed(
-    doors: Doors, lean: LeanReactor, authority: TestAuthority
+    doors: Doors, lean: EpollReactor, authority: TestAuthority
 ) -> None:
     peers = peer_factory()
     port = await doors.listen(PLACE, peers, lean)

@@ -20,7 +20,7 @@ from tests.net.tls.remotes import PLACE, Nears, context, dial_with, logged
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 TOOK = "cluster_tls: took new certificates: CN=node 1, until "
 
@@ -37,7 +37,7 @@ class Reloading:
         self.nears = Nears()
         self.port: Any = None
 
-    async def listen(self, doors: Doors, lean: LeanReactor) -> None:
+    async def listen(self, doors: Doors, lean: EpollReactor) -> None:
         self.port = await doors.listen(PLACE, self.tls.server(self.nears), lean)
 
     def look(self, count: int = 2) -> list[str]:
@@ -63,7 +63,7 @@ def reloading(tmp_path: Path) -> Reloading:
 
 @pytest_twisted.ensureDeferred
 async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_open(
-    doors: Doors, lean: LeanReactor, reloading: Reloading
+    doors: Doors, lean: EpollReactor, reloading: Reloading
 ) -> None:
     await reloading.listen(doors, lean)
     old = await dial_with(doors, reloading.port, context(reloading.files, reloading.authority.node(2)))
@@ -83,7 +83,7 @@ async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_ope
 
 
 @pytest_twisted.ensureDeferred
-async def test_who_dials_shows_the_new_certificate(doors: Doors, lean: LeanReactor, reloading: Reloading) -> None:
+async def test_who_dials_shows_the_new_certificate(doors: Doors, lean: EpollReactor, reloading: Reloading) -> None:
     await reloading.listen(doors, lean)
     factory = reloading.tls.client(Nears(), "127.0.0.1")
     serials = []
@@ -109,7 +109,7 @@ BROKEN = {
 @pytest.mark.parametrize("fault", BROKEN)
 @pytest_twisted.ensureDeferred
 async def test_broken_files_are_reported_once_and_the_old_certificates_stay_until_they_are_mended(
-    doors: Doors, lean: LeanReactor, reloading: Reloading, tmp_path: Path, fault: str
+    doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path, fault: str
 ) -> None:
     await reloading.listen(doors, lean)
     before = await reloading.serial(doors)
@@ -167,7 +167,7 @@ async def gets_in(doors: Doors, reloading: Reloading, shown: Files, trusted: Fil
 
 @pytest_twisted.ensureDeferred
 async def test_a_new_authority_decides_about_new_connections_and_both_may_stand_in_one_file(
-    doors: Doors, lean: LeanReactor, reloading: Reloading, tmp_path: Path
+    doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path
 ) -> None:
     await reloading.listen(doors, lean)
     other = TestAuthority(tmp_path / "other", "other")

@@ -24,7 +24,7 @@ from tests.net.tls.remotes import PLACE, Near, Nears, One, context, dial, dial_w
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
     from tests.certificates import Files
 
 
@@ -162,7 +162,7 @@ def test_a_record_that_was_changed_on_the_way_ends_the_connection_behind_what_wa
 
 
 @pytest_twisted.ensureDeferred
-async def test_megabytes_go_both_ways_over_lean_connections(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_megabytes_go_both_ways_over_lean_connections(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
     remote = await dial(doors, port, tls)
@@ -172,7 +172,7 @@ async def test_megabytes_go_both_ways_over_lean_connections(doors: Doors, lean: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
     nears = Nears()
     port = await doors.listen(PLACE, tls.server(nears), lean)
@@ -192,7 +192,7 @@ async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: L
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_handshake_that_takes_too_long_ends_with_one_line(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_a_handshake_that_takes_too_long_ends_with_one_line(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
@@ -212,7 +212,7 @@ async def test_a_handshake_that_takes_too_long_ends_with_one_line(doors: Doors, 
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_handshake_that_finishes_is_left_alone(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_a_handshake_that_finishes_is_left_alone(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
@@ -226,7 +226,7 @@ async def test_a_handshake_that_finishes_is_left_alone(doors: Doors, lean: LeanR
 
 
 @pytest_twisted.ensureDeferred
-async def test_of_too_many_handshakes_the_oldest_ends_and_others_are_served(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_of_too_many_handshakes_the_oldest_ends_and_others_are_served(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "resp_tls", clock=reactor, handshakes_max=10)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
     halves: list[Remote] = []
@@ -244,7 +244,7 @@ async def test_of_too_many_handshakes_the_oldest_ends_and_others_are_served(door
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_clusters_links_bound_their_handshakes_themselves(doors: Doors, lean: LeanReactor, files: Files) -> None:
+async def test_the_clusters_links_bound_their_handshakes_themselves(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor)
     peers = peer_factory()
     port = await doors.listen(PLACE, tls.server(peers), lean)

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.limits import FILTER_AGE_SECONDS, FILTER_BEAT_SECONDS, FILTER_LEVELS_MAX_COUNT
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
@@ -52,8 +52,8 @@ class Pair:
         self.pusher = FilterPusher(self.filters, clock=self.clock, version=lambda: self.version, drain=self.changes.drain)
         self.view = FilterView(self.clock)
         self.view.version = 1
-        holder = ToldHandler(FilterUpdate, FilterView(self.clock).take, self.pusher.take)
-        asker = ToldHandler(FilterUpdate, self.view.take)
+        holder = OneWayHandler(FilterUpdate, FilterView(self.clock).take, self.pusher.take)
+        asker = OneWayHandler(FilterUpdate, self.view.take)
         self.ends = [
             self._end(HOLDER, holder.handle, dialled=True, capabilities=CAPABILITIES),
             self._end(ASKER, self._watched(asker.handle), dialled=False, capabilities=capabilities),

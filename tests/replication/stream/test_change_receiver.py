@@ -16,7 +16,7 @@ from hypercache.changes.stamps import make_stamp
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import JOINT_ANSWERS_SECONDS
 from hypercache.net.peers import fast_path
-from hypercache.net.peers.handlers import ToldHandler
+from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.store import Keyspace
@@ -45,7 +45,7 @@ class Replica:
         self.keyspace.advance(NOW_MS)
         self.store: Any = self.keyspace.by_name("default")
         handler: Any = ReplicateHandler(Applier(self.keyspace), None, BatchedAcks(self.clock))
-        self.factory = peer_factory(handler, ToldHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
+        self.factory = peer_factory(handler, OneWayHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
         self.factory.wall = lambda: NOW_MS / 1000
         self.looks = 0
         self.factory.after_read = self.look

@@ -9,7 +9,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
-from hypercache.net.reactor.epoll import LeanReactor
+from hypercache.net.reactor.epoll import EpollReactor
 from tests.net.peers.secured.nodes import Nodes
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def lean() -> Iterator[LeanReactor]:
-    made = LeanReactor(reactor)
+def lean() -> Iterator[EpollReactor]:
+    made = EpollReactor(reactor)
     yield made
     real: Any = reactor
     real.removeReader(made)
@@ -27,7 +27,7 @@ def lean() -> Iterator[LeanReactor]:
 
 
 @pytest_twisted.async_yield_fixture
-async def nodes(tmp_path: Path, lean: LeanReactor) -> AsyncIterator[Nodes]:
+async def nodes(tmp_path: Path, lean: EpollReactor) -> AsyncIterator[Nodes]:
     made = Nodes(tmp_path, lean)
     yield made
     await made.close()

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.membership import Membership
     from hypercache.net.auth.credentials import NodeCredential
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.net.reactor.epoll import LeanReactor
+    from hypercache.net.reactor.epoll import EpollReactor
 
 CLUSTER = 77
 NOWHERE = "127.0.0.1:1"
@@ -74,7 +74,7 @@ class LinkedNode:
         directory: Path,
         node_id: int,
         *,
-        lean: LeanReactor,
+        lean: EpollReactor,
         overrides: Iterable[str] = (),
         tls: TLSSettings | None = None,
         wall: Callable[[], float] = time.time,
@@ -197,7 +197,7 @@ class LinkedNode:
 class Nodes:
     """The nodes of a test: made, and ended with it."""
 
-    def __init__(self, directory: Path, lean: LeanReactor) -> None:
+    def __init__(self, directory: Path, lean: EpollReactor) -> None:
         self.directory = directory
         self.lean = lean
         self.made: list[LinkedNode] = []
