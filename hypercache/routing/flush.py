@@ -6,11 +6,11 @@ individually.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import EMPTYING_SLICE_COUNT, FORWARD_RETRY_FIRST_SECONDS
+from hypercache.limits import EMPTYING_SLICE_COUNT, FORWARD_RETRY_FIRST_SECONDS, FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.execution.local_run import run_here
-from hypercache.resp.replies import OK, integer
+from hypercache.resp.replies import OK, error, integer
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
     from hypercache.routing.router import Router
     from hypercache.store import Store
+
+_INCOMPLETE: Final = "TRYAGAIN the flush is incomplete: some slots of this node are not served now"
 
 
 class OwnSlotsFlush:
@@ -43,13 +45,19 @@ class OwnSlotsFlush:
         self._is_crowded = is_crowded
         self._delete = delete
         self._done = done
+        self._waited = 0.0  # seconds spent waiting for a held slot, without the stall that caused the hold
         self._batches = self._key_batches(stores)
         self._delete_next_batch()
 
     def _key_batches(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
         for store in stores:
             keys: list[bytes] = []
+            unserved = self._router.unserved(store)
             for slot in range(SLOTS):
+                while unserved is not None and unserved[slot]:
+                    # The slot is this node's, but is held, for example after a stall. No keys means "wait".
+                    yield store, []
+                    unserved = self._router.unserved(store)
                 # Checked for each slot, because the ring may have changed.
                 owned = self._router.owned(store)
                 if owned is None or owned[slot]:
@@ -57,6 +65,7 @@ class OwnSlotsFlush:
                 while len(keys) >= EMPTYING_SLICE_COUNT:
                     yield store, keys[:EMPTYING_SLICE_COUNT]
                     keys = keys[EMPTYING_SLICE_COUNT:]
+                    unserved = self._router.unserved(store)
             if keys:
                 yield store, keys
 
@@ -65,6 +74,14 @@ class OwnSlotsFlush:
         if store is None:
             self._done(OK)
             return
+        if not keys:
+            self._waited += FORWARD_RETRY_FIRST_SECONDS
+            if self._waited < FORWARD_TIMEOUT_SECONDS:
+                self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._delete_next_batch)
+            else:
+                self._done(error(_INCOMPLETE))
+            return
+        self._waited = 0.0
 
         def call(entry: Command, request: list[bytes]) -> bytes:
             return integer(sum(map(store.delete, keys)))

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache.limits import EMPTYING_SLICE_COUNT
 from hypercache.resp.replies import OK, QUEUED, array, bulk, integer, nil
 from hypercache.resp.reply_scanner import elements
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 
@@ -169,6 +170,26 @@ def test_a_flush_of_many_keys_lets_others_have_their_turn_and_takes_all_stores()
     assert one.raw(b"") == OK
     assert len(net.nodes[1].store) == 0
     assert other.run("DBSIZE") == integer(0)
+
+
+@pytest.mark.parametrize("released", [True, False])
+def test_a_flush_skips_no_slot_that_is_held_while_it_runs(released: bool) -> None:
+    net = Net(2)
+    client, store = clustered(net, 1), net.nodes[1].store
+    primaries = net.view(1).primaries
+    for number in range(5 * EMPTYING_SLICE_COUNT):
+        if primaries[slot_of(key := b"%d" % number)] == 1:
+            store.put(key, b"x")
+    client.send(request("FLUSHDB"))
+    handover: Any = SimpleNamespace(waiting=bytearray(b"\1" * SLOTS))
+    net.nodes[1].router._handover = handover
+    net.clock.pump([0.01] * 10)
+    assert client.replies() == b""
+    if released:
+        handover.waiting = None
+        assert (client.raw(b""), len(store)) == (OK, 0)
+    else:
+        assert client.raw(b"").startswith(b"-TRYAGAIN")
 
 
 def test_where_the_storage_tier_has_keys_that_are_in_no_slot_a_flush_is_that_of_the_whole_store() -> None:
