@@ -56,7 +56,7 @@ class StallFence:
         self._handover = handover
         self._clock = clock
         self._serves_alone = serves_alone
-        self._checked_at: float = clock.seconds()
+        self._ticked_at: float = clock.seconds()
         # The term at the last check, and at the last one before the stall.
         self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
@@ -65,11 +65,17 @@ class StallFence:
         self._reading = False
         self._retry: IDelayedCall | None = None
 
+    def tick(self) -> None:
+        """Note that timers run, and so heartbeats are sent. Call it from a timer, at least twice per `STALL_SECONDS`."""
+        self.check()
+        self._ticked_at = self._clock.seconds()
+
     def check(self) -> None:
-        """Detect a stall. Call it before commands run at a later time, and at least twice per `STALL_SECONDS`."""
+        """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
         now = self._clock.seconds()
-        gap, self._checked_at = now - self._checked_at, now
+        gap = now - self._ticked_at
         if gap > STALL_SECONDS and self._ring.committed.everyone():
+            self._ticked_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm()
@@ -98,7 +104,7 @@ class StallFence:
 
     def _attempt(self) -> None:
         number = self._round
-        self.check()
+        self.tick()
         if number != self._round:
             return
         if not self._log.leader and self._clock.seconds() >= self._give_up_at:

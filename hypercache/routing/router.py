@@ -487,7 +487,12 @@ class Router:
         if wait is None:
             refuse(tasks, _UNREACHABLE)
             return None
-        return self._clock.callLater(wait, self._dispatch, session, tasks)
+        return self._clock.callLater(wait, self._retry, session, tasks)
+
+    def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
+        # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
+        session.keyspace.before_advance()
+        self._dispatch(session, tasks)
 
 
 def _first_marked_slot(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:

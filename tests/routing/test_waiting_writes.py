@@ -149,3 +149,20 @@ def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(aske
     handover.waiting = None
     assert client.raw(b"") == OK * 2
     assert client.run("GET", key) == bulk(b"2")
+
+
+def test_a_command_that_has_waited_checks_for_a_stall_before_it_runs() -> None:
+    net = Net(2)
+    key, node = net.key_of(2), net.nodes[2]
+    handover: Any = Handover(key)
+    node.router._handover = handover
+    client = node.client()
+    client.send(request("SET", key, "1"))
+    held, handover.waiting = handover.waiting, None
+    # A slow command that waited ahead of it has stalled the node again.
+    client.session.keyspace.before_advance = lambda: setattr(handover, "waiting", held)
+    net.clock.pump([0.01] * 10)
+    assert len(node.store) == 0
+    client.session.keyspace.before_advance = lambda: None
+    handover.waiting = None
+    assert client.raw(b"") == OK

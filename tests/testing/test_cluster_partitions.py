@@ -86,6 +86,21 @@ def test_a_frozen_node_overwrites_no_write_of_its_successor(size: int, frozen: i
         assert cluster.ask(number, b"LRANGE", key, b"0", b"-1") == [b"first", *JOBS, b"late"]
 
 
+def test_many_commands_that_keep_heartbeats_from_being_sent_count_as_one_stall() -> None:
+    cluster = Cluster(3)
+    key, busy = cluster.key_of(3), cluster.node(3)
+    cluster.world.hosts[3].sleep()
+    late = cluster.send(3, b"RPUSH", key, b"late")
+    for number, job in enumerate(JOBS):
+        # Each command advances the keyspace's time, but no timer runs between them.
+        cluster.run(0.5)
+        busy.keyspace.advance(busy.now_ms())
+        if number >= 10:
+            assert cluster.ask(1, b"RPUSH", key, job) == number - 9
+    cluster.world.hosts[3].wake()
+    assert cluster.reply(late) == 11
+
+
 def test_a_frozen_node_returns_no_stale_value() -> None:
     cluster = Cluster(3)
     key = cluster.key_of(3)

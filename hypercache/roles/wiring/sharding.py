@@ -240,7 +240,7 @@ class Sharing:
         if self._identity.rival or self._identity.forked:
             self._give_way()
             return
-        self.fence.check()
+        self.fence.tick()
         if self._settings.cluster.on_partition == "refuse":
             if led and self.ring.refusing:
                 # It hears the leader before it has applied the entries that gave its slots to others.
