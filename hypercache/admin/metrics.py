@@ -46,71 +46,71 @@ _COUNTER: Final = Kind.COUNTER
 _GAUGE: Final = Kind.GAUGE
 _HISTOGRAM: Final = Kind.HISTOGRAM
 
-INFO: Final = Figure("", "hypercache_node", _GAUGE, "1; the labels name, id and version say which node this is.")
-BOOT: Final = Figure("boot", "hypercache_node_boot", _GAUGE, "How often the node has started with its data directory.")
-RESTING: Final = Figure("resting", "hypercache_node_resting", _GAUGE, "1 while the node rests, since nobody asks it.")
-STATES: Final = Figure("states", "hypercache_links", _GAUGE, "Links to peers, by the state of their life cycle.")
+INFO: Final = Figure("", "hypercache_node", _GAUGE, "Always 1. The labels name, id and version identify the node.")
+BOOT: Final = Figure("boot", "hypercache_node_boot", _GAUGE, "Number of starts with this data directory.")
+RESTING: Final = Figure("resting", "hypercache_node_resting", _GAUGE, "1 while the node is idle.")
+STATES: Final = Figure("states", "hypercache_links", _GAUGE, "Links to peers, by state.")
 UNFINISHED: Final = Figure(
     "unfinished_bytes",
     "hypercache_links_unfinished_bytes",
     _GAUGE,
-    "Memory that unfinished frames of all links take; cluster.receive_budget bounds it.",
+    "Memory used by partially received frames on all links; limited by cluster.receive_budget.",
 )
 LINKS: Final = Section(tuple(Figure(name, f"hypercache_{name}", _COUNTER, what) for name, what in LINK_COUNTERS.items()))
 
 SENT: Final = Figure("sent", "hypercache_messages_sent", _COUNTER, "Messages sent to peers.")
-RECEIVED: Final = Figure("received", "hypercache_messages_received", _COUNTER, "Messages received, those refused included.")
+RECEIVED: Final = Figure("received", "hypercache_messages_received", _COUNTER, "Messages received, including rejected ones.")
 ERRORS: Final = Figure(
     "errors",
     "hypercache_message_errors",
     _COUNTER,
-    "Messages received that could not be served: unknown, malformed, refused, or a failed handler; of GenericError, all received.",
+    "Received messages that were unknown, malformed or rejected, or whose handler failed. For GenericError, all received.",
 )
 ROUND_TRIPS: Final = Figure(
     "latency_ms",
     "hypercache_request_round_trip_seconds",
     _HISTOGRAM,
-    "Requests that this node sent: from sending one until its answer was read.",
+    "Time from sending a request to reading its response.",
 )
 HANDLING: Final = Figure(
     "handling_ms",
     "hypercache_message_handling_seconds",
     _HISTOGRAM,
-    "Messages that this node received: from the handler's start until the answer was ready.",
+    "Time from the start of a message's handler until its response is ready.",
 )
 MESSAGES: Final = Section((SENT, RECEIVED, ERRORS, ROUND_TRIPS, HANDLING), "type")
 
 COMMANDS: Final = Section(
     (
-        Figure("calls", "hypercache_commands", _COUNTER, "Commands of clients; client|list is a subcommand."),
+        Figure("calls", "hypercache_commands", _COUNTER, "Client commands; client|list is a subcommand."),
         Figure("failures", "hypercache_command_failures", _COUNTER, "Commands answered with an error."),
         Figure(
             "rejections",
             "hypercache_command_rejections",
             _COUNTER,
-            "Commands refused before they ran: wrong arguments, no password, no memory.",
+            "Commands rejected before execution: wrong arguments, not authenticated, or out of memory.",
         ),
         Figure(
             "seconds",
             "hypercache_command_seconds",
             _HISTOGRAM,
-            "From a command's arrival until its reply was ready, whichever node ran it, without the time for which it blocks. "
-            "Each command of a pipeline counts with the average.",
+            "Time from a command's arrival until its reply is ready, including forwarding and excluding blocking. "
+            "Pipelined commands are each recorded with their average.",
         ),
     ),
     "command",
 )
 CLIENTS: Final = Section(
     (
-        Figure("connected", "hypercache_clients", _GAUGE, "Clients that are connected."),
-        Figure("accepted", "hypercache_clients_accepted", _COUNTER, "Connections that clients opened."),
+        Figure("connected", "hypercache_clients", _GAUGE, "Connected clients."),
+        Figure("accepted", "hypercache_clients_accepted", _COUNTER, "Client connections accepted."),
         Figure(
             "rejected",
             "hypercache_clients_rejected",
             _COUNTER,
-            "Clients refused because resp.max_clients were connected, or as many as may have files open.",
+            "Clients rejected because of resp.max_clients or the open file limit.",
         ),
-        Figure("cut", "hypercache_clients_cut", _COUNTER, "Clients cut because they did not read their replies."),
+        Figure("cut", "hypercache_clients_cut", _COUNTER, "Clients disconnected because they did not read their replies."),
         Figure("received_bytes", "hypercache_clients_received_bytes", _COUNTER, "Bytes received from clients."),
         Figure("sent_bytes", "hypercache_clients_sent_bytes", _COUNTER, "Bytes of replies to clients."),
     )
@@ -118,12 +118,12 @@ CLIENTS: Final = Section(
 STORES: Final = Section(
     (
         Figure("keys", "hypercache_store_keys", _GAUGE, "Keys in the store."),
-        Figure("bytes", "hypercache_store_memory_bytes", _GAUGE, "Memory that the store takes, about."),
+        Figure("bytes", "hypercache_store_memory_bytes", _GAUGE, "Approximate memory used by the store."),
         Figure("hits", "hypercache_store_hits", _COUNTER, "Look-ups that found their key."),
         Figure("misses", "hypercache_store_misses", _COUNTER, "Look-ups that did not find their key."),
-        Figure("expired", "hypercache_store_expired_keys", _COUNTER, "Keys whose time ran out."),
-        Figure("evicted", "hypercache_store_evicted_keys", _COUNTER, "Keys evicted to make room."),
-        Figure("conflicts", "hypercache_store_conflicts", _COUNTER, "Concurrent writes of one key, as this node has seen them."),
+        Figure("expired", "hypercache_store_expired_keys", _COUNTER, "Keys that expired."),
+        Figure("evicted", "hypercache_store_evicted_keys", _COUNTER, "Keys evicted to free memory."),
+        Figure("conflicts", "hypercache_store_conflicts", _COUNTER, "Concurrent writes to one key that this node detected."),
         Figure(
             "resolver_failures",
             "hypercache_store_resolver_failures",
@@ -134,13 +134,13 @@ STORES: Final = Section(
             "tombstones",
             "hypercache_store_tombstones",
             _GAUGE,
-            "Tombstones: deleted keys that are remembered until all replicas have heard of it.",
+            "Tombstones: records of deleted keys, kept until all replicas have received the deletion.",
         ),
         Figure(
             "tombstones_lost",
             "hypercache_store_tombstones_lost",
             _COUNTER,
-            "Tombstones forgotten before that, for want of room: a replica that was away may bring such a key back. "
+            "Tombstones dropped early at their limit. A replica that was offline may resurrect such a key. "
             "Raise replication.tombstones_max.",
         ),
     ),
@@ -148,8 +148,8 @@ STORES: Final = Section(
 )
 PLUGINS: Final = Section(
     (
-        Figure("slow_calls", "hypercache_plugin_slow_calls", _COUNTER, "Calls that held the node up for 50 ms or more."),
-        Figure("slowest_seconds", "hypercache_plugin_slowest_seconds", _GAUGE, "How long the longest of them took."),
+        Figure("slow_calls", "hypercache_plugin_slow_calls", _COUNTER, "Plug-in calls that blocked the node for 50 ms or more."),
+        Figure("slowest_seconds", "hypercache_plugin_slowest_seconds", _GAUGE, "Duration of the slowest plug-in call."),
     ),
     "plugin",
 )
@@ -157,13 +157,13 @@ REPLICATION: Final = Section(
     (
         Figure("hypercache_members", "hypercache_members", _GAUGE, "Members of the cluster, this node included."),
         Figure("hypercache_linked_members", "hypercache_members_linked", _GAUGE, "Other members with a link."),
-        Figure("hypercache_level_members", "hypercache_members_level", _GAUGE, "Other members that have all writes."),
+        Figure("hypercache_level_members", "hypercache_members_level", _GAUGE, "Other members that are in sync."),
         Figure("hypercache_outbox_keys", "hypercache_replication_outbox_keys", _GAUGE, "Changed keys that are not sent yet."),
         Figure(
             "hypercache_hint_keys",
             "hypercache_replication_hint_keys",
             _GAUGE,
-            "Hinted handoff: changed keys that members that are away receive when they return.",
+            "Hinted handoff: changed keys that offline members receive when they return.",
         ),
         Figure(
             "hypercache_levelling_members",
@@ -177,7 +177,12 @@ REPLICATION: Final = Section(
             _COUNTER,
             "Records that anti-entropy sent and received.",
         ),
-        Figure("hypercache_levelled_bytes", "hypercache_replication_levelled_bytes", _COUNTER, "The bytes of these records."),
+        Figure(
+            "hypercache_levelled_bytes",
+            "hypercache_replication_levelled_bytes",
+            _COUNTER,
+            "Bytes that anti-entropy sent and received.",
+        ),
         Figure(
             "hypercache_slots_behind",
             "hypercache_replication_slots_behind",
@@ -188,81 +193,91 @@ REPLICATION: Final = Section(
             "hypercache_slots_mended",
             "hypercache_replication_slots_mended",
             _COUNTER,
-            "Slots that the comparison in the background found to differ, and repaired.",
+            "Slots that the background comparison found to differ and repaired.",
         ),
-        Figure(
-            "hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots that were given up to other nodes."
-        ),
+        Figure("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
         Figure(
             "hypercache_slots_taken_over",
             "hypercache_replication_slots_taken_over",
             _COUNTER,
-            "Slots that were taken over from primaries that live.",
+            "Slots taken over from live primaries.",
         ),
         Figure(
             "hypercache_slots_taken_unheard",
             "hypercache_replication_slots_taken_unheard",
             _COUNTER,
-            "Slots that were served though their old primary, which lives, did not confirm in time that it had sent everything.",
+            "Slots served although their live previous primary did not confirm the handover in time.",
         ),
         Figure(
             "hypercache_relief_evictions",
             "hypercache_replication_relief_evictions",
             _COUNTER,
-            "Keys evicted because another member had no room for copies.",
+            "Keys evicted because another member had no memory for replicas.",
         ),
         # These gauges are sums over the current feeds, so they decrease when a feed ends.
         Figure(
             "hypercache_full_copies",
             "hypercache_replication_full_copies",
             _GAUGE,
-            "Full copies begun to base peers, by the present links.",
+            "Full copies started to base peers, on the current links.",
         ),
         Figure(
             "hypercache_oversized_records",
             "hypercache_replication_oversized_records",
             _GAUGE,
-            "Records too large for the peer, by the present links.",
+            "Records too large for the peer, on the current links.",
         ),
         Figure(
             "hypercache_refused_messages",
             "hypercache_replication_refused_messages",
             _GAUGE,
-            "Messages that the peer answered with an error, by the present links.",
+            "Messages that the peer answered with an error, on the current links.",
         ),
     )
 )
 RAFT: Final = Section(
     (
-        Figure("term", "hypercache_raft_term", _GAUGE, "The current term; 0 without a part in a group."),
-        Figure("leads", "hypercache_raft_leads", _GAUGE, "1 while this node leads."),
+        Figure("term", "hypercache_raft_term", _GAUGE, "The current term; 0 if the node is not in a Raft group."),
+        Figure("leads", "hypercache_raft_leads", _GAUGE, "1 while this node is the leader."),
         Figure("committed", "hypercache_raft_committed_index", _GAUGE, "The last entry known to be committed."),
         Figure("applied", "hypercache_raft_applied_index", _GAUGE, "The last entry applied here."),
-        Figure("proposals", "hypercache_raft_proposals", _GAUGE, "Proposals of this node without an answer."),
+        Figure("proposals", "hypercache_raft_proposals", _GAUGE, "Pending proposals of this node."),
         Figure("log_bytes", "hypercache_raft_log_bytes", _GAUGE, "Bytes of entries held in memory."),
-        Figure("leaderships", "hypercache_raft_leaderships", _COUNTER, "How often this node came to lead."),
+        Figure("leaderships", "hypercache_raft_leaderships", _COUNTER, "Number of times this node became leader."),
         Figure("writes", "hypercache_raft_log_writes", _COUNTER, "Batches written to the log and made durable."),
-        Figure("disk_full", "hypercache_raft_disk_full", _GAUGE, "1 while the disk takes nothing more of the log."),
+        Figure("disk_full", "hypercache_raft_disk_full", _GAUGE, "1 while the log cannot be written because the disk is full."),
     )
 )
 STORAGE: Final = Section(
     (
-        Figure("written", "hypercache_storage_records_written", _COUNTER, "Records that the backend has taken."),
-        Figure("put_off", "hypercache_storage_records_put_off", _COUNTER, "Records that the backend could not take."),
-        Figure("refused", "hypercache_storage_records_refused", _COUNTER, "Records that the backend refused while it took others."),
-        Figure("fetched", "hypercache_storage_keys_fetched", _COUNTER, "Keys that nodes asked for."),
-        Figure("found", "hypercache_storage_keys_found", _COUNTER, "Keys that nodes asked for and that were there."),
+        Figure("written", "hypercache_storage_records_written", _COUNTER, "Records written to the backend."),
+        Figure(
+            "put_off", "hypercache_storage_records_put_off", _COUNTER, "Records deferred because the backend could not write them."
+        ),
+        Figure(
+            "refused", "hypercache_storage_records_refused", _COUNTER, "Records that the backend rejected while it accepted others."
+        ),
+        Figure("fetched", "hypercache_storage_keys_fetched", _COUNTER, "Keys that nodes requested."),
+        Figure("found", "hypercache_storage_keys_found", _COUNTER, "Requested keys that were found."),
     )
 )
 QUORUM: Final = Section(
     (
         Figure("quorum_slots", "hypercache_quorum_slots", _GAUGE, "Slots of quorum stores whose primary this node is."),
-        Figure("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Those of them that it serves."),
-        Figure("quorum_pending", "hypercache_quorum_pending_keys", _GAUGE, "Keys whose latest change no majority holds yet."),
-        Figure("quorum_waiting", "hypercache_quorum_waiting_answers", _GAUGE, "Answers that wait for a majority."),
-        Figure("quorum_takeovers", "hypercache_quorum_takeovers", _COUNTER, "Slots that came to be served here."),
+        Figure("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Primary quorum slots that this node is serving."),
         Figure(
-            "quorum_lease_ms", "hypercache_quorum_lease_milliseconds", _GAUGE, "What is left of the node's lease, in milliseconds."
+            "quorum_pending",
+            "hypercache_quorum_pending_keys",
+            _GAUGE,
+            "Keys whose latest change is not yet on a majority of replicas.",
+        ),
+        Figure("quorum_waiting", "hypercache_quorum_waiting_answers", _GAUGE, "Replies that wait for a majority."),
+        Figure("quorum_takeovers", "hypercache_quorum_takeovers", _COUNTER, "Quorum slots that this node has taken over."),
+        Figure(
+            "quorum_lease_ms",
+            "hypercache_quorum_lease_milliseconds",
+            _GAUGE,
+            "Remaining time of the node's lease, in milliseconds.",
         ),
     )
 )

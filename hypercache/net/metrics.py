@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 class LinkCounters:
     """Counters summed over all links. Each is declared here with its help text and appears in every metrics output."""
 
-    auth_failures: Annotated[int, "Peers that did not prove who they are."] = 0
-    deadlines_missed: Annotated[int, "Requests that were not answered in time."] = 0
-    garbage_bytes: Annotated[int, "Bytes received that belonged to no frame."] = 0
-    handshakes_dropped: Annotated[int, "Links cut because too many shook hands, or were of no member, at once."] = 0
-    links_broken: Annotated[int, "Links closed for what came over them: a malformed or altered frame, or too many faults."] = 0
-    links_cut: Annotated[int, "Links cut because the peer did not read."] = 0
-    links_replaced: Annotated[int, "Links closed because another to the same node stays."] = 0
-    rate_limited: Annotated[int, "Messages over the rate limit of their link, held back or refused."] = 0
-    refused_requests: Annotated[int, "Requests and streams not begun because too many are open."] = 0
-    refused_stream_messages: Annotated[int, "Messages of streams that a full window or too many streams kept out."] = 0
-    tls_failures: Annotated[int, "Connections whose TLS failed, or that spoke TLS on a port without."] = 0
-    unexpected_answers: Annotated[int, "Answers that nobody waited for."] = 0
+    auth_failures: Annotated[int, "Failed peer authentications."] = 0
+    deadlines_missed: Annotated[int, "Requests that timed out."] = 0
+    garbage_bytes: Annotated[int, "Received bytes that were not part of a frame."] = 0
+    handshakes_dropped: Annotated[int, "Links dropped at the limit of concurrent handshakes or non-member links."] = 0
+    links_broken: Annotated[int, "Links closed because of a malformed or altered frame, or too many errors."] = 0
+    links_cut: Annotated[int, "Links aborted because the peer did not read."] = 0
+    links_replaced: Annotated[int, "Links closed in favour of another link to the same node."] = 0
+    rate_limited: Annotated[int, "Messages delayed or rejected by their link's rate limit."] = 0
+    refused_requests: Annotated[int, "Requests and streams not started because too many are open."] = 0
+    refused_stream_messages: Annotated[int, "Stream messages rejected because of a full window or too many streams."] = 0
+    tls_failures: Annotated[int, "Connections with a TLS error, or that tried TLS on a plaintext port."] = 0
+    unexpected_answers: Annotated[int, "Responses that matched no pending request."] = 0
 
 
 LINK_COUNTERS: Final[dict[str, str]] = {

@@ -82,7 +82,7 @@ class Bundles:
         """Handle the batches whose replies need inspection. ``sound`` is whether the response was well-formed."""
         forwarding, node = self._forwarding, bundle.node
         if not sound:
-            _log.error("node {node} answered commands with what are no replies, or too many", node=node)
+            _log.error("node {node} sent invalid or too many replies to forwarded commands", node=node)
         for forwarded_batch, replies in remaining:
             if not forwarded_batch.joins:
                 forwarding.answered -= forwarded_batch.count

@@ -282,7 +282,7 @@ class Forwarding:
         try:
             replies = _leading_replies(data, len(tasks))
         except MalformedMessageError as exc:
-            _log.error("node {node} answered commands with what are no replies: {fault}", node=node, fault=exc)
+            _log.error("node {node} sent invalid replies to forwarded commands: {fault}", node=node, fault=exc)
             refuse(tasks, "ERR internal error, see the node's log")
             return
         self.answered += len(replies)

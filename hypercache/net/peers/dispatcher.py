@@ -150,8 +150,8 @@ class Dispatcher:
             elif message_type in self._factory.router.answers:
                 self._factory.metrics.unexpected_answers += 1
             else:
-                self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
-                link.close_after_pending("it says Hello again")
+                self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
+                link.close_after_pending("it sent a second Hello")
             return index + 1
         if message_type == KeepAlive.TYPE:
             self._factory.metrics.meter(message_type).received += 1
@@ -182,11 +182,11 @@ class Dispatcher:
             link.negotiation.refused(message)
             return False
         if link.state is LinkState.AUTHENTICATING:
-            refusal = "it did not finish to authenticate"
+            refusal = "it did not finish authenticating"
         elif link.may_be_base:
             if link.dialled and link.negotiation is not None:
                 # This is a base peer and must be redialled as one, because this attempt expects a response to Hello.
-                link.negotiation.fail(HelloUnsupportedError("it speaks before it has answered Hello"))
+                link.negotiation.fail(HelloUnsupportedError("it sent a message before responding to Hello"))
                 return False
             link.become_base()
             return True
@@ -196,7 +196,7 @@ class Dispatcher:
                 # Serve the unauthenticated request. The Hello timeout still applies.
                 self._served_unauthenticated = True
                 return True
-            refusal = "it does not authenticate, and must"
+            refusal = "it did not authenticate, which is required"
         self.answering.refuse(FrameError(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
         self._factory.metrics.auth_failures += 1
         self._factory.reports.error("{address} is refused: {reason}", address=link.address, reason=refusal)
@@ -407,7 +407,7 @@ class Dispatcher:
         stream = self._link.streams.arrived(extension.stream, event.size)
         if stream is None:
             if extension.exchange is not None:
-                error = FrameError(message.TYPE, ErrorCode.RATE_LIMITED, "its stream is over, or was not taken")
+                error = FrameError(message.TYPE, ErrorCode.RATE_LIMITED, "its stream has ended or was rejected")
                 self.answering.refuse(error, extension)
             return None
         return None if stream.received(message, event.size) else stream
@@ -422,8 +422,8 @@ class Dispatcher:
         elif message_type in self._factory.router.answers:
             self._factory.metrics.unexpected_answers += 1
         elif message_type != KeepAlive.TYPE:
-            self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "it has said already who it is"))
-            self._link.close_after_pending("it says Hello again")
+            self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
+            self._link.close_after_pending("it sent a second Hello")
 
     def _control(self, message: Message) -> None:
         if isinstance(message, WindowUpdate):

@@ -113,7 +113,7 @@ class PeerFactory(Factory):
         self.tracer: Tracer | None = None
         self.numbers = RequestNumbers()
         self.parts = ReassemblyBudget()
-        self.reports = LogLimiter(_log, clock, "faults of peers")
+        self.reports = LogLimiter(_log, clock, "peer errors")
         self.links: dict[PeerLink, None] = {}
         self.before_responses: Callable[[], None] = _nothing
         self.after_read: Callable[[], None] = _nothing
@@ -169,7 +169,7 @@ class PeerFactory(Factory):
             self._handshakes[link] = None
             if len(self._handshakes) > limit:
                 oldest, _ = self._handshakes.popitem(last=False)
-                self._drop(oldest, "too many links shake hands, and it is the oldest")
+                self._drop(oldest, "too many concurrent handshakes; dropping the oldest")
         else:
             self._handshakes.pop(link, None)
         if link.state is not LinkState.CONNECTED or link.dialled:
@@ -179,9 +179,7 @@ class PeerFactory(Factory):
         if len(self._non_members) > limit:
             self._non_members = {other for other in self._non_members if not other.member}
         if len(self._non_members) > limit:
-            self._drop(
-                min(self._non_members, key=attrgetter("last_heard")), "too many links are no member's, and it is silent for longest"
-            )
+            self._drop(min(self._non_members, key=attrgetter("last_heard")), "too many non-member links; dropping the longest idle")
 
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.metrics.handshakes_dropped += 1
@@ -198,8 +196,8 @@ class PeerFactory(Factory):
             try:
                 link.check_time(now, wall)
             except Exception:  # noqa: BLE001 - an error on one link must not stop the checks of the others
-                _log.failure("the times of the link to {address} cannot be looked after", address=link.address)
-                link.cut("its times cannot be looked after")
+                _log.failure("checking the timeouts of the link to {address} failed", address=link.address)
+                link.cut("its timeout check failed")
 
 
 def _nothing() -> None:

@@ -224,7 +224,7 @@ class PendingRequests:
         overdue = sum(batch.count - batch.answered for batch in self._batches if batch.deadline <= now)
         self.earliest = min((batch.deadline for batch in self.numbered.values() if batch.deadline > now), default=inf)
         if overdue:
-            reason = "it did not answer in time, and what it answers late would be taken for something else"
+            reason = "a request timed out, and its late response would be matched to another request"
             lost = LinkLostError(reason)
             self._fail_all(reason, lambda batch: error if batch.deadline <= now else lost)
             return overdue + len(expired)
@@ -278,4 +278,4 @@ def _tell(sink: Sink, number: int, result: Message | RequestError) -> None:
 
 def report_sink() -> None:
     """Log the exception that a response callback has just raised."""
-    _log.failure("an answer could not be taken")
+    _log.failure("a response callback failed")

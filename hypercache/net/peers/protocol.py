@@ -492,7 +492,7 @@ class PeerLink(SendingLink):
         ``now`` is in reactor time, ``wall`` in Unix seconds.
         """
         if self.reading and self._partial_frame.is_late(now):
-            self.lose("a frame was not whole in time")
+            self.lose("timed out waiting for the rest of a frame")
         elif now >= self._deadline:
             self._on_state_timeout()
         elif self.state is LinkState.CONNECTED:
@@ -507,7 +507,7 @@ class PeerLink(SendingLink):
         if late:
             self.factory.metrics.deadlines_missed += late
             if self.exchanges.in_order:
-                self.lose("it did not answer in time, and what it answers late would be taken for something else")
+                self.lose("a request timed out, and its late response would be matched to another request")
 
     def _on_state_timeout(self) -> None:
         self._deadline = inf

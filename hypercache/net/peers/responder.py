@@ -103,7 +103,7 @@ class Responder:
                 text = f"the answer of {len(payload)} bytes exceeds what this link carries"
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, link.longest[answer.TYPE], text)
             except RequestError:
-                answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much is on its way already for so long an answer")
+                answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")
             else:
                 self._factory.metrics.meter(answer.TYPE).sent += 1
                 return

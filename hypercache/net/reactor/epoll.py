@@ -424,7 +424,7 @@ class EpollReactor:
             try:
                 function(*args, **kw)
             except BaseException:  # noqa: BLE001 - one failing call must not affect the others
-                _log.failure("what a thread handed over failed")
+                _log.failure("a call from another thread failed")
 
     def _run(self, call: DelayedCall) -> None:
         if call.cancelled or call.called:
@@ -437,7 +437,7 @@ class EpollReactor:
         try:
             call.func(*call.args, **call.kw)
         except BaseException:  # noqa: BLE001 - one failing call must not affect the others
-            _log.failure("what was put off failed")
+            _log.failure("a delayed call failed")
 
     def _rearm(self, call: DelayedCall) -> None:
         """Move a zero-delay call to the wrapped reactor, because it was rescheduled or did not fit in the iteration."""
@@ -498,7 +498,7 @@ def _notify_lost(selectable: Any, reason: Failure) -> None:
     try:
         selectable.connectionLost(reason)
     except BaseException:  # noqa: BLE001 - a failing connectionLost must not affect other connections
-        _log.failure("a connection failed at its end")
+        _log.failure("closing a connection failed")
 
 
 def epoll_reactor(reactor: Any, *, alone: bool = False) -> Any:

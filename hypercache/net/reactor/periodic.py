@@ -123,4 +123,4 @@ class PeriodicTask:
         if reason != self._reported or now >= self._quiet_until:
             self._reported, self._quiet_until = reason, now + DUTY_REPORTS_SECONDS
             name = getattr(self._function, "__qualname__", repr(self._function))
-            _log.failure("{name} failed, and is done again when it is due", failure, name=name)
+            _log.failure("{name} failed and will run again at its next interval", failure, name=name)

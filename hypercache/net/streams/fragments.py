@@ -121,10 +121,10 @@ class Fragmenter:
                 continue
             number = exchange_of(payload.pieces[0])
             if number is not None:
-                self._link.exchanges.refuse(number, BusyError("the peer does not take so much now"))
+                self._link.exchanges.refuse(number, BusyError("the peer has no capacity for the message now"))
             elif (exchange := reply_exchange_of(payload.pieces[0])) is not None:
                 # The error code must not imply "not executed", because the request may have been executed.
-                error = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "the answer is too long to be taken now")
+                error = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "the response is too large to be accepted now")
                 self._link.put_frame(GenericError.TYPE, reply_head(exchange) + error.encode_payload())
 
     # IPushProducer, called by the stream
@@ -205,7 +205,7 @@ class Reassembler:
         # An incomplete earlier message on this stream was abandoned.
         self._drop(stream_id)
         if event.type not in LONG_TYPES or not self._link.member:
-            raise MalformedMessageError("only members send in parts, and only what may be long")
+            raise MalformedMessageError("only members may send fragments, and only for large message types")
         assembly = Assembly(event.type, event.extension)
         link = self._link
         budget = link.factory.parts

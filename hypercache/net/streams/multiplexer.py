@@ -141,7 +141,7 @@ class Streams:
             return None
         while self.held_bytes >= STREAMS_HELD_MAX_BYTES:
             largest = max(stream, *self._open.values(), key=_held_bytes)
-            self._abort(largest, OVERLOADED, "too much waits to be handled, and the most of it on this stream")
+            self._abort(largest, OVERLOADED, "too much unhandled data; this stream has the most")
             if largest is stream:
                 return None
         if not stream.deliver(size):

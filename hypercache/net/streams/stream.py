@@ -253,7 +253,7 @@ class Stream:
         try:
             self.on_message(message, partial(self.consumed, size))
         except Exception:  # noqa: BLE001 - a failing callback must not affect the link's other streams
-            _log.failure("a message of stream {id} could not be taken", id=self.stream_id)
+            _log.failure("handling a message of stream {id} failed", id=self.stream_id)
             self.reset(CANCELLED, "its receiver failed")
             self.notify_end(CANCELLED)
         return True
@@ -327,4 +327,4 @@ class Stream:
         try:
             function(*arguments)
         except Exception:  # noqa: BLE001 - a failing callback must not affect the link's other streams
-            _log.failure("whoever has stream {id} failed", id=self.stream_id)
+            _log.failure("a callback of stream {id} failed", id=self.stream_id)

@@ -101,7 +101,7 @@ class OTLPExporter:
                 self._reactor.callFromThread(done.callback, None)
 
         def too_slow(_result: Any, _seconds: float) -> None:
-            _log.warn("the spans that are left are given up: the collector does not take them")
+            _log.warn("dropping the remaining spans: the collector is not accepting them")
 
         # A daemon thread, because a reactor pool thread would delay process exit for as long as the collector stalls.
         threading.Thread(target=flush, daemon=True).start()

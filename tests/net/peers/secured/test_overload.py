@@ -262,7 +262,7 @@ async def test_frames_that_never_become_whole_end_in_time_and_share_a_budget(sie
     assert most <= siege.node.peers.budget.limit + 64 * KIB
     assert not siege.node.peers.budget.held
     assert any("exceed the receive budget" in line for line in siege.log)
-    assert any("a frame was not whole in time" in line for line in siege.log)
+    assert any("timed out waiting for the rest of a frame" in line for line in siege.log)
 
 
 # Handshakes

@@ -248,7 +248,7 @@ async def test_a_base_peer_is_refused_where_peers_must_authenticate(nodes: Nodes
     (answer,) = stranger.messages
     assert isinstance(answer, GenericError)
     assert (answer.error_code, answer.message) == (5, "authentication is required")
-    assert any("is refused: it does not authenticate, and must" in each for each in log)
+    assert any("is refused: it did not authenticate, which is required" in each for each in log)
     assert not one.handled
     await serves(nodes, one, keys)
 
