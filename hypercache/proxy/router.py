@@ -108,7 +108,7 @@ class ProxyRouter(Router):
         """Forward a command to any cache node."""
         self._anywhere.ask(session, entry, request, done)
 
-    def _run_plain(
+    def _route_single_key(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
         """Forward a batch of single-key commands. Return False, with no effect, if the batch does not qualify."""
