@@ -43,9 +43,9 @@ class Bundles:
         self._timeout = timeout
         self.post: Any = None
         if COMPILED:
-            from hypercache.core._compiled import Post
+            from hypercache.core._compiled import ForwardQueue
 
-            self.post = Post(self, forwarding, timeout, reads)
+            self.post = ForwardQueue(self, forwarding, timeout, reads)
 
     def send(self, bundle: Any) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""

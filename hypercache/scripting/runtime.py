@@ -140,9 +140,9 @@ class Runtime:
         """Register a script with the compiled core and return its handle, or None if the core does not run scripts."""
         if self.stage is None or not self.stage.serves:
             return None
-        from hypercache.core._compiled import Known
+        from hypercache.core._compiled import CachedScript
 
-        return Known(self.stage, self._keep(body), named, is_plain, reads_only)
+        return CachedScript(self.stage, self._keep(body), named, is_plain, reads_only)
 
     def forget(self, known: Any) -> None:
         """Release a script's handle in the compiled core."""

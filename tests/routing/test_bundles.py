@@ -27,7 +27,7 @@ class Caller:
     """A client on a socket of its own; what `hypercache.net.resp_server.protocol.ClientProtocol` is to a line."""
 
     def __init__(self, door: Doorway) -> None:
-        from hypercache.core._compiled import Line
+        from hypercache.core._compiled import ClientConnection
 
         self.near, self.far = socket.socketpair()
         self.near.setblocking(False)
@@ -37,7 +37,7 @@ class Caller:
         self.session = Session(self.near.fileno(), door.node.keyspace, door.node.server, NOW_MS)
         self.engine = engine_for(self.session, door.node.server.table, RequestParser(), self.go_on)
         self.engine.in_pieces = True
-        self.line = Line(self.engine, self)
+        self.line = ClientConnection(self.engine, self)
         # What compiled code has handed back.
         self.handed_back = 0
         self.rest = b""
@@ -91,12 +91,12 @@ class Doorway:
     """The door of the first of several nodes."""
 
     def __init__(self, count: int) -> None:
-        from hypercache.core._compiled import Door
+        from hypercache.core._compiled import EventLoop
 
         self.net = Net(count, replicas=2)
         self.node = self.net.nodes[1]
         self.epoll = select.epoll()
-        self.door = Door(self.epoll.fileno())
+        self.door = EventLoop(self.epoll.fileno())
         self.callers: list[Caller] = []
 
     def call(self) -> Caller:

@@ -22,44 +22,44 @@ cdef struct Field:
     Overflow overflow
 
 
-cdef struct Text:
+cdef struct StringLookup:
     # A key lookup and its string value.
-    Found found
-    const uint8_t* at
+    KeyLookup found
+    const uint8_t* ptr
     size_t size
 
 
-cdef bint look_for_text(Engine engine, Argument* key, Text* text) except -1:
+cdef bint lookup_string(Engine engine, Argument* key, StringLookup* text) except -1:
     """Look up a short string; a missing key counts as empty. Return False for any other value."""
-    text.at, text.size = NULL, 0
-    if not look(engine, key, &text.found):
+    text.ptr, text.size = NULL, 0
+    if not lookup_key(engine, key, &text.found):
         return False
     if text.found.record != NULL:
         if text.found.record.value_size >= AMENDED_VALUE_BYTES:
             return False
-        text.at, text.size = <const uint8_t*>value_at(text.found.record), text.found.record.value_size
+        text.ptr, text.size = <const uint8_t*>value_ptr(text.found.record), text.found.record.value_size
     return True
 
 
-cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a bitmap command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, first = 0, last = -1
     cdef size_t place
     cdef uint8_t byte = 0, mask, dull
-    cdef Text text
+    cdef StringLookup text
     cdef Argument piece
     if op == BITOP:
         return combine_bits(engine, a, count, out)
     if op == LCS:
-        return answer_common(engine, a, count, out)
-    if not look_for_text(engine, &a[1], &text):
+        return run_lcs(engine, a, count, out)
+    if not lookup_string(engine, &a[1], &text):
         return False
     if op in (BITFIELD, BITFIELD_RO):
         return run_on_fields(engine, a, count, op == BITFIELD, &text, out)
     if op == BITCOUNT:
         if count == 4:
-            if not to_int64(a[2].at, a[2].size, &first) or not to_int64(a[3].at, a[3].size, &last):
+            if not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
                 return False
             if first < 0 and last < first:
                 last = first = text.size
@@ -68,18 +68,18 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out)
         first = max(<int64_t>0, first + <int64_t>text.size) if first < 0 else first
         last = min(max(<int64_t>0, last + <int64_t>text.size) if last < 0 else last, <int64_t>text.size - 1)
         count_read(engine, &text.found)
-        add_number(out, c":", hc_ones(text.at + first, last - first + 1) if first <= last else 0)
+        add_number(out, c":", hc_ones(text.ptr + first, last - first + 1) if first <= last else 0)
         return True
-    if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].at, a[2].size, &number) or not 0 <= number >> 3 < AMENDED_VALUE_BYTES:
+    if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < AMENDED_VALUE_BYTES:
         return False
     if op == BITPOS:
         if number > 1:
             return False
         count_read(engine, &text.found)
         dull = 0 if number else 0xFF
-        place = hc_skip(text.at, text.size, dull) if text.size else 0
+        place = hc_skip(text.ptr, text.size, dull) if text.size else 0
         if place < text.size:
-            byte = text.at[place] ^ dull
+            byte = text.ptr[place] ^ dull
             number = 8 * place
             while not byte & 0x80:
                 byte <<= 1
@@ -95,42 +95,42 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, Output* out)
             return True
         return patch(engine, &text, <size_t>number, &a[3], out)
     place, mask = <size_t>number >> 3, 0x80 >> (number & 7)
-    byte = text.at[place] if place < text.size else 0
+    byte = text.ptr[place] if place < text.size else 0
     add_number(out, c":", byte & mask != 0)
     if op == GETBIT:
         count_read(engine, &text.found)
         return True
-    if a[3].size != 1 or not c"0" <= a[3].at[0] <= c"1":
+    if a[3].size != 1 or not c"0" <= a[3].ptr[0] <= c"1":
         return False
-    byte = byte | mask if a[3].at[0] == c"1" else byte & ~mask
-    if place < text.size and byte == text.at[place]:
+    byte = byte | mask if a[3].ptr[0] == c"1" else byte & ~mask
+    if place < text.size and byte == text.ptr[place]:
         engine.table.count_use(text.found.record)
         return True
-    piece.at, piece.size = <const char*>&byte, 1
+    piece.ptr, piece.size = <const char*>&byte, 1
     return patch(engine, &text, place, &piece, NULL)
 
 
-cdef bint patch(Engine engine, Text* text, size_t place, Argument* piece, Output* out) except -1:
+cdef bint patch(Engine engine, StringLookup* text, size_t place, Argument* piece, OutputBuffer* out) except -1:
     """Overwrite part of a string, padding with zeros if needed. Reply with the new length unless `out` is NULL."""
     cdef char* room = engine.core.scratch
     cdef Argument value
-    value.at, value.size = room, max(text.size, place + piece.size)
+    value.ptr, value.size = room, max(text.size, place + piece.size)
     if value.size >= AMENDED_VALUE_BYTES or value.size > <size_t>engine.reader.length_max:
         return False
     if text.size:
-        memcpy(room, text.at, text.size)
+        memcpy(room, text.ptr, text.size)
     memset(room + text.size, 0, value.size - text.size)
-    memcpy(room + place, piece.at, piece.size)
+    memcpy(room + place, piece.ptr, piece.size)
     if out != NULL:
         add_number(out, c":", value.size)
     engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
     return True
 
 
-cdef bint combine_bits(Engine engine, Argument* a, int count, Output* out) except -1:
+cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``BITOP AND|OR|XOR|NOT destination key …``."""
-    cdef Text[SOURCES_MAX_COUNT] texts
-    cdef Found target
+    cdef StringLookup[SOURCES_MAX_COUNT] texts
+    cdef KeyLookup target
     cdef Argument value
     cdef uint8_t* room = <uint8_t*>engine.core.scratch
     cdef int how, at
@@ -145,24 +145,24 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, Output* out) excep
         how = 3
     else:
         return False
-    if not 0 < count <= SOURCES_MAX_COUNT or not look(engine, &a[2], &target) or is_awaited(engine, &a[2]):
+    if not 0 < count <= SOURCES_MAX_COUNT or not lookup_key(engine, &a[2], &target) or has_blocked_client(engine, &a[2]):
         return False
-    value.at, value.size = <const char*>room, 0
+    value.ptr, value.size = <const char*>room, 0
     for at in range(count):
-        if not look_for_text(engine, &a[3 + at], &texts[at]):
+        if not lookup_string(engine, &a[3 + at], &texts[at]):
             return False
         value.size = max(value.size, texts[at].size)
-    if not value.size and target.record != NULL and not may_remove(engine):
+    if not value.size and target.record != NULL and not can_delete(engine):
         return False
     for at in range(count):
         count_read(engine, &texts[at].found)
         if at or how == 3:
-            hc_combine(how, room, texts[at].at, texts[at].size)
+            hc_combine(how, room, texts[at].ptr, texts[at].size)
             if how == 0:
                 memset(room + texts[at].size, 0, value.size - texts[at].size)
         else:
             if texts[0].size:
-                memcpy(room, texts[0].at, texts[0].size)
+                memcpy(room, texts[0].ptr, texts[0].size)
             memset(room + texts[0].size, 0, value.size - texts[0].size)
     add_number(out, c":", value.size)
     if value.size:
@@ -177,14 +177,14 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, Output* out) excep
 cdef bint read_field(Argument* kind, Argument* place, Field* field) noexcept nogil:
     """Parse a field's type and offset. Return False if either is unusual."""
     cdef int64_t number = 0
-    cdef bint multiplied = place.size > 1 and place.at[0] == c"#"
-    field.signed = kind.size > 1 and kind.at[0] == c"i"
-    if kind.size < 2 or not (field.signed or kind.at[0] == c"u") or not to_int64(kind.at + 1, kind.size - 1, &number):
+    cdef bint multiplied = place.size > 1 and place.ptr[0] == c"#"
+    field.signed = kind.size > 1 and kind.ptr[0] == c"i"
+    if kind.size < 2 or not (field.signed or kind.ptr[0] == c"u") or not to_int64(kind.ptr + 1, kind.size - 1, &number):
         return False
     if not 0 < number <= (64 if field.signed else 63):
         return False
     field.width = <int>number
-    if not to_int64(place.at + multiplied, place.size - multiplied, &number) or not 0 <= number < 8 * AMENDED_VALUE_BYTES:
+    if not to_int64(place.ptr + multiplied, place.size - multiplied, &number) or not 0 <= number < 8 * AMENDED_VALUE_BYTES:
         return False
     field.offset = <size_t>number * (field.width if multiplied else 1)
     return field.offset + 64 < 8 * AMENDED_VALUE_BYTES
@@ -198,17 +198,17 @@ cdef Wide integer_at(const uint8_t* text, size_t size, Field* field) noexcept no
         number <<= 1
         if bit >> 3 < size:
             number |= text[bit >> 3] >> (7 - (bit & 7)) & 1
-    return fitted(field, <Wide>number)
+    return wrap_to_field(field, <Wide>number)
 
 
-cdef inline Wide fitted(Field* field, Wide number) noexcept nogil:
+cdef inline Wide wrap_to_field(Field* field, Wide number) noexcept nogil:
     """Wrap a number to a field's width and signedness."""
     cdef Wide end = <Wide>1 << field.width
     number &= end - 1
     return number - end if field.signed and number >> (field.width - 1) else number
 
 
-cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, Text* text, Output* out) except -1:
+cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* text, OutputBuffer* out) except -1:
     cdef Field[FIELDS_MAX_COUNT] fields
     cdef Field* field
     cdef uint8_t* room = <uint8_t*>engine.core.scratch
@@ -242,7 +242,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, T
         steps += 1
         at += 3
         if field.step != GET:
-            if not may_write or not to_int64(a[at].at, a[at].size, &field.number):
+            if not may_write or not to_int64(a[at].ptr, a[at].size, &field.number):
                 return False
             at += 1
             writes = True
@@ -251,7 +251,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, T
         count_read(engine, &text.found)
     changed = size > text.size
     if text.size:
-        memcpy(room, text.at, text.size)
+        memcpy(room, text.ptr, text.size)
     memset(room + text.size, 0, size - text.size)
     add_number(out, c"*", steps)
     for place in range(steps):
@@ -271,12 +271,12 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, T
         highest = lowest + (<Wide>1 << field.width) - 1
         if not lowest <= number <= highest:
             if field.overflow == FAILS:
-                engine.answer_nil(out)
+                engine.reply_nil(out)
                 continue
             if field.overflow == SATURATES:
                 number = highest if number > highest else lowest
             else:
-                number = fitted(field, number)
+                number = wrap_to_field(field, number)
         changed = changed or number != old
         for bit in range(field.width):
             at = 7 - <int>(field.offset + bit & 7)
@@ -284,7 +284,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, T
             room[field.offset + bit >> 3] |= <uint8_t>((number >> (field.width - 1 - bit) & 1) << at)
         add_number(out, c":", <int64_t>(old if field.step == SET else number))
     if changed:
-        value.at, value.size = <const char*>room, size
+        value.ptr, value.size = <const char*>room, size
         engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
     return True
 
@@ -296,15 +296,15 @@ cdef enum:
     REDIS_CELL_BYTES = 4
 
 
-cdef bint answer_common(Engine engine, Argument* a, int count, Output* out) except -1:
+cdef bint run_lcs(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``LCS key key [LEN]``, backtracking through the table in the same order as Redis."""
-    cdef Text first, second
+    cdef StringLookup first, second
     cdef uint16_t* lengths = <uint16_t*>engine.core.scratch
     cdef size_t i, j, width, left
     cdef char* at
     if count > 4 or (count == 4 and not is_word(&a[3], b"LEN", 3)):
         return False
-    if not look_for_text(engine, &a[1], &first) or not look_for_text(engine, &a[2], &second):
+    if not lookup_string(engine, &a[1], &first) or not lookup_string(engine, &a[2], &second):
         return False
     width = second.size + 1
     if (first.size + 1) * width > min(<size_t>CELLS_MAX_COUNT, <size_t>engine.core.server.value_max_bytes // REDIS_CELL_BYTES):
@@ -315,7 +315,7 @@ cdef bint answer_common(Engine engine, Argument* a, int count, Output* out) exce
     for i in range(1, first.size + 1):
         lengths[i * width] = 0
         for j in range(1, width):
-            if first.at[i - 1] == second.at[j - 1]:
+            if first.ptr[i - 1] == second.ptr[j - 1]:
                 lengths[i * width + j] = lengths[(i - 1) * width + j - 1] + 1
             else:
                 lengths[i * width + j] = max(lengths[(i - 1) * width + j], lengths[i * width + j - 1])
@@ -325,13 +325,13 @@ cdef bint answer_common(Engine engine, Argument* a, int count, Output* out) exce
         add_number(out, c":", left)
         return True
     add_number(out, c"$", left)
-    at = room_in(out, left + 2)
+    at = reserve(out, left + 2)
     out.size += left + 2
     at[left], at[left + 1] = c"\r", c"\n"
     while left:
-        if first.at[i - 1] == second.at[j - 1]:
+        if first.ptr[i - 1] == second.ptr[j - 1]:
             i, j, left = i - 1, j - 1, left - 1
-            at[left] = <char>first.at[i]
+            at[left] = <char>first.ptr[i]
         elif lengths[(i - 1) * width + j] > lengths[i * width + j - 1]:
             i -= 1
         else:

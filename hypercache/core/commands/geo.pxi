@@ -2,18 +2,18 @@
 # step by step, so that the results are identical.
 
 cdef enum:
-    PLACE_STEPS = 26
-    PLACES_AT_ONCE_MAX_COUNT = 16
+    GEOHASH_STEPS = 26
+    GEOADD_MAX_COUNT = 16
     AREA_CELLS_COUNT = 9
 
-cdef double LONGITUDE_MOST = 180.0
-cdef double LATITUDE_MOST = 85.05112878
+cdef double LONGITUDE_MAX = 180.0
+cdef double LATITUDE_MAX = 85.05112878
 cdef double EARTH_RADIUS_METERS = 6372797.560856
-cdef double MERCATOR_MOST = 20037726.37
+cdef double MERCATOR_MAX = 20037726.37
 cdef double DEGREE = 3.141592653589793 / 180.0
 cdef const char* GEOHASH_DIGITS = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-cdef struct Place:
+cdef struct Location:
     double longitude
     double latitude
 
@@ -23,14 +23,14 @@ cdef struct Cell:
     int steps
 
 cdef struct Search:
-    Place center
+    Location center
     double radius, width, height, unit
     bint located, measured, boxed
     int64_t count
-    bint any, ordered, descending, with_distance, with_score, with_place, stores_distance
+    bint any, ordered, descending, with_distance, with_score, with_location, stores_distance
 
-cdef struct Near:
-    double away
+cdef struct GeoMatch:
+    double distance
     Member member
     # The sort key. Ties keep the order in which they were found.
     double rank
@@ -46,7 +46,7 @@ cdef uint64_t spread(uint64_t number) noexcept nogil:
     return (number | number << 1) & 0x5555555555555555ULL
 
 
-cdef uint64_t every_other(uint64_t number) noexcept nogil:
+cdef uint64_t even_bits(uint64_t number) noexcept nogil:
     """Collect the bits at the even positions."""
     number &= 0x5555555555555555ULL
     number = (number | number >> 1) & 0x3333333333333333ULL
@@ -56,11 +56,11 @@ cdef uint64_t every_other(uint64_t number) noexcept nogil:
     return (number | number >> 16) & 0x00000000FFFFFFFFULL
 
 
-cdef Cell cell_of(Place* place, int steps, double highest) noexcept nogil:
+cdef Cell cell_of(Location* place, int steps, double highest) noexcept nogil:
     """Return a location's geohash cell on a map whose latitudes end at `highest`."""
     cdef double count = <double>(1 << steps)
     cdef Cell cell
-    cell.east = <int64_t>((place.longitude + LONGITUDE_MOST) / (2 * LONGITUDE_MOST) * count)
+    cell.east = <int64_t>((place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * count)
     cell.north = <int64_t>((place.latitude + highest) / (2 * highest) * count)
     cell.steps = steps
     return cell
@@ -73,26 +73,26 @@ cdef inline uint64_t number_of(Cell* cell) noexcept nogil:
 cdef void bounds_of(Cell* cell, double* bounds) noexcept nogil:
     """Write a cell's west, south, east and north bounds in degrees."""
     cdef double count = <double>(1 << cell.steps)
-    bounds[0] = -LONGITUDE_MOST + (cell.east / count) * (2 * LONGITUDE_MOST)
-    bounds[1] = -LATITUDE_MOST + (cell.north / count) * (2 * LATITUDE_MOST)
-    bounds[2] = -LONGITUDE_MOST + ((cell.east + 1) / count) * (2 * LONGITUDE_MOST)
-    bounds[3] = -LATITUDE_MOST + ((cell.north + 1) / count) * (2 * LATITUDE_MOST)
+    bounds[0] = -LONGITUDE_MAX + (cell.east / count) * (2 * LONGITUDE_MAX)
+    bounds[1] = -LATITUDE_MAX + (cell.north / count) * (2 * LATITUDE_MAX)
+    bounds[2] = -LONGITUDE_MAX + ((cell.east + 1) / count) * (2 * LONGITUDE_MAX)
+    bounds[3] = -LATITUDE_MAX + ((cell.north + 1) / count) * (2 * LATITUDE_MAX)
 
 
-cdef bint place_of_score(double score, Place* place) noexcept nogil:
+cdef bint location_of_score(double score, Location* place) noexcept nogil:
     """Decode a score into a location. Return False if it is not a geohash."""
     cdef Cell cell
     cdef double[4] bounds
     if not 0 <= score < <double>(1LL << 53):
         return False
-    cell.east, cell.north, cell.steps = every_other(<uint64_t>score >> 1), every_other(<uint64_t>score), PLACE_STEPS
+    cell.east, cell.north, cell.steps = even_bits(<uint64_t>score >> 1), even_bits(<uint64_t>score), GEOHASH_STEPS
     bounds_of(&cell, bounds)
-    place.longitude = max(-LONGITUDE_MOST, min(LONGITUDE_MOST, (bounds[0] + bounds[2]) / 2))
-    place.latitude = max(-LATITUDE_MOST, min(LATITUDE_MOST, (bounds[1] + bounds[3]) / 2))
+    place.longitude = max(-LONGITUDE_MAX, min(LONGITUDE_MAX, (bounds[0] + bounds[2]) / 2))
+    place.latitude = max(-LATITUDE_MAX, min(LATITUDE_MAX, (bounds[1] + bounds[3]) / 2))
     return True
 
 
-cdef double distance(Place first, Place second) noexcept nogil:
+cdef double distance(Location first, Location second) noexcept nogil:
     """Return the great-circle distance between two locations in meters."""
     cdef double lift = sin((second.longitude * DEGREE - first.longitude * DEGREE) / 2)
     cdef double south = first.latitude * DEGREE, north = second.latitude * DEGREE, height
@@ -102,11 +102,11 @@ cdef double distance(Place first, Place second) noexcept nogil:
     return 2.0 * EARTH_RADIUS_METERS * asin(sqrt(height * height + cos(south) * cos(north) * lift * lift))
 
 
-cdef bint to_place(Argument* text, Place* place) except -1:
+cdef bint to_location(Argument* text, Location* place) except -1:
     """Parse longitude and latitude. Return False to fall back to Python."""
-    if not to_score(text[0].at, text[0].size, &place.longitude) or not to_score(text[1].at, text[1].size, &place.latitude):
+    if not to_score(text[0].ptr, text[0].size, &place.longitude) or not to_score(text[1].ptr, text[1].size, &place.latitude):
         return False
-    return fabs(place.longitude) <= LONGITUDE_MOST and fabs(place.latitude) <= LATITUDE_MOST
+    return fabs(place.longitude) <= LONGITUDE_MAX and fabs(place.latitude) <= LATITUDE_MAX
 
 
 cdef bint to_unit(Argument* text, double* meters) noexcept nogil:
@@ -123,14 +123,14 @@ cdef bint to_unit(Argument* text, double* meters) noexcept nogil:
     return True
 
 
-cdef int answer_length(double length, Output* out) except -1:
+cdef int reply_distance(double length, OutputBuffer* out) except -1:
     cdef char* text = PyOS_double_to_string(length, c"f", 4, 0, NULL)
     add_bulk(out, text, strlen(text))
     PyMem_Free(text)
     return 0
 
 
-cdef int answer_place(Engine engine, Place* place, Output* out) except -1:
+cdef int reply_location(Engine engine, Location* place, OutputBuffer* out) except -1:
     cdef double degrees
     cdef char* text
     cdef size_t size
@@ -152,41 +152,41 @@ cdef int answer_place(Engine engine, Place* place, Output* out) except -1:
     return 0
 
 
-cdef bint answer_places(Engine engine, Request* request, Argument* a, Member* members, int size, Output* out) except -1:
+cdef bint reply_locations(Engine engine, Request* request, Argument* a, Member* members, int size, OutputBuffer* out) except -1:
     """Run ``GEOPOS|GEOHASH key member …`` or ``GEODIST key member member [unit]``."""
     cdef int op = request.op, count = request.count, at, there, digit
     cdef size_t replies = out.size
-    cdef Place place, other
+    cdef Location place, other
     cdef Cell cell
     cdef double unit = 1
     cdef char[11] text
     if op == GEODIST:
         if not 4 <= count <= 5 or (count == 5 and not to_unit(&a[4], &unit)):
             return False
-        at, there = place_of_member(members, size, &a[2]), place_of_member(members, size, &a[3])
+        at, there = member_index(members, size, &a[2]), member_index(members, size, &a[3])
         if at < 0 or there < 0:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
             return True
-        if not place_of_score(members[at].score, &place) or not place_of_score(members[there].score, &other):
+        if not location_of_score(members[at].score, &place) or not location_of_score(members[there].score, &other):
             return False
-        answer_length(distance(place, other) / unit, out)
+        reply_distance(distance(place, other) / unit, out)
         return True
     add_number(out, c"*", count - 2)
     for at in range(2, count):
-        there = place_of_member(members, size, &a[at])
+        there = member_index(members, size, &a[at])
         if there < 0:
             if engine.resp3 or op == GEOHASH:
-                engine.answer_nil(out)
+                engine.reply_nil(out)
             else:
                 add(out, b"*-1\r\n", 5)
             continue
-        if not place_of_score(members[there].score, &place):
+        if not location_of_score(members[there].score, &place):
             out.size = replies
             return False
         if op == GEOPOS:
-            answer_place(engine, &place, out)
+            reply_location(engine, &place, out)
             continue
-        cell = cell_of(&place, PLACE_STEPS, 90.0)
+        cell = cell_of(&place, GEOHASH_STEPS, 90.0)
         for digit in range(1, 11):
             text[digit - 1] = GEOHASH_DIGITS[number_of(&cell) >> (52 - 5 * digit) & 31]
         text[10] = c"0"
@@ -194,128 +194,128 @@ cdef bint answer_places(Engine engine, Request* request, Argument* a, Member* me
     return True
 
 
-cdef struct Placing:
+cdef struct GeoAdd:
     # The ZADD request equivalent to a GEOADD.
     Request request
-    Argument[5 + 2 * PLACES_AT_ONCE_MAX_COUNT] texts
-    char[PLACES_AT_ONCE_MAX_COUNT][NUMBER_MAX_BYTES] digits
+    Argument[5 + 2 * GEOADD_MAX_COUNT] texts
+    char[GEOADD_MAX_COUNT][NUMBER_MAX_BYTES] digits
 
 
-cdef bint read_placing(Request* request, Argument* a, Placing* placing) except -1:
+cdef bint parse_geoadd(Request* request, Argument* a, GeoAdd* placing) except -1:
     """Parse ``GEOADD key [NX|XX] [CH] longitude latitude member …``. Return False to fall back to Python."""
     cdef int count = request.count, at = 2, some
     cdef Argument* texts = placing.texts
-    cdef Place place
+    cdef Location place
     cdef Cell cell
     placing.request = request[0]
     while at < count and at < 5 and (is_word(&a[at], b"NX", 2) or is_word(&a[at], b"XX", 2) or is_word(&a[at], b"CH", 2)):
         texts[at] = a[at]
         at += 1
-    if at == count or (count - at) % 3 or (count - at) // 3 > PLACES_AT_ONCE_MAX_COUNT:
+    if at == count or (count - at) % 3 or (count - at) // 3 > GEOADD_MAX_COUNT:
         return False
     placing.request.count = at
     for some in range((count - at) // 3):
-        if not to_place(&a[at], &place):
+        if not to_location(&a[at], &place):
             return False
-        cell = cell_of(&place, PLACE_STEPS, LATITUDE_MOST)
-        texts[placing.request.count].at = placing.digits[some]
-        texts[placing.request.count].size = number_text(<int64_t>number_of(&cell), placing.digits[some])
+        cell = cell_of(&place, GEOHASH_STEPS, LATITUDE_MAX)
+        texts[placing.request.count].ptr = placing.digits[some]
+        texts[placing.request.count].size = format_int64(<int64_t>number_of(&cell), placing.digits[some])
         texts[placing.request.count + 1] = a[at + 2]
         placing.request.count += 2
         at += 3
     return True
 
 
-cdef int add_places(Engine engine, Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int run_geoadd(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     """Run ``GEOADD``."""
-    cdef Placing placing
-    if not read_placing(request, a, &placing):
-        return NOT_HERE
+    cdef GeoAdd placing
+    if not parse_geoadd(request, a, &placing):
+        return FALLBACK
     return add_members(engine, &placing.request, placing.texts, made, out)
 
 
 # Searches
 
-cdef bint search_places(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_geo_search(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run GEOSEARCH, GEOSEARCHSTORE or a GEORADIUS variant. Return False to fall back to Python."""
     cdef int first = 2 if request.op == GEOSEARCHSTORE else 1
     cdef Source source
-    cdef LongSortedSet large = None
+    cdef LargeSortedSet large = None
     cdef Search search
-    cdef Output found = Output(NULL, 0, 0)
+    cdef OutputBuffer found = OutputBuffer(NULL, 0, 0)
     cdef int64_t size
     if request.count < 5:
         return False
     if open_source(engine, request, first, &source):
-        if source.record == NULL or value_at(source.record)[0] != ZSET_CODE:
+        if source.record == NULL or value_ptr(source.record)[0] != ZSET_CODE:
             return False
-    elif source.record != NULL and source.record.value_size == OBJECT and type(value_of(source.record)) is LongSortedSet:
+    elif source.record != NULL and source.record.value_size == OBJECT and type(value_of(source.record)) is LargeSortedSet:
         large = value_of(source.record)
     else:
         return False
     if not read_search(request, a, first + 1, &source, large, &search):
         return False
     try:
-        size = find_near(&search, &source, large, &found)
+        size = find_matches(&search, &source, large, &found)
         if size < 0:
             return False
         use_source(engine, &source)
         if request.op != GEOSEARCHSTORE:
-            answer_near(engine, &search, <Near*>found.at, size, out)
-        elif store_near(engine, a, &search, <Near*>found.at, size):
+            reply_matches(engine, &search, <GeoMatch*>found.ptr, size, out)
+        elif store_matches(engine, a, &search, <GeoMatch*>found.ptr, size):
             add_number(out, c":", size)
         else:
             return False
     finally:
-        free(found.at)
-    engine.count_look(source.record)
+        free(found.ptr)
+    engine.count_lookup(source.record)
     return True
 
 
-cdef bint store_near(Engine engine, Argument* a, Search* search, Near* found, int64_t size) except -1:
+cdef bint store_matches(Engine engine, Argument* a, Search* search, GeoMatch* found, int64_t size) except -1:
     cdef Member[MEMBERS_MAX_COUNT] members
     cdef int at
     if size > MEMBERS_MAX_COUNT:
         return False
     for at in range(<int>size):
         if search.stores_distance:
-            found[at].member.score = found[at].away / search.unit
-        if place_of_member(members, at, &found[at].member.text) >= 0:
+            found[at].member.score = found[at].distance / search.unit
+        if member_index(members, at, &found[at].member.string) >= 0:
             return False
         put_in_order(members, at, &found[at].member)
     return store_members(engine, a, members, <int>size)
 
 
-cdef int answer_near(Engine engine, Search* search, Near* found, int64_t size, Output* out) except -1:
-    cdef Place place
+cdef int reply_matches(Engine engine, Search* search, GeoMatch* found, int64_t size, OutputBuffer* out) except -1:
+    cdef Location place
     cdef int64_t at
     add_number(out, c"*", size)
     for at in range(size):
-        if search.with_distance or search.with_score or search.with_place:
-            add_number(out, c"*", 1 + search.with_distance + search.with_score + search.with_place)
-        add_bulk(out, found[at].member.text.at, found[at].member.text.size)
+        if search.with_distance or search.with_score or search.with_location:
+            add_number(out, c"*", 1 + search.with_distance + search.with_score + search.with_location)
+        add_bulk(out, found[at].member.string.ptr, found[at].member.string.size)
         if search.with_distance:
-            answer_length(found[at].away / search.unit, out)
+            reply_distance(found[at].distance / search.unit, out)
         if search.with_score:
             add_number(out, c":", <int64_t>found[at].member.score)
-        if search.with_place:
-            place_of_score(found[at].member.score, &place)
-            answer_place(engine, &place, out)
+        if search.with_location:
+            location_of_score(found[at].member.score, &place)
+            reply_location(engine, &place, out)
     return 0
 
 
-cdef bint locate(Source* source, LongSortedSet large, Argument* member, Place* place) noexcept:
+cdef bint locate(Source* source, LargeSortedSet large, Argument* member, Location* place) noexcept:
     """Find a member's location. Return False if it has none."""
-    cdef Row* row
+    cdef DictEntry* row
     cdef int there
     if large is not None:
-        row = find_row(&large.rows, member)
-        return row != NULL and place_of_score(row_score(row), place)
-    there = place_of_member(source.members, source.count, member)
-    return there >= 0 and place_of_score(source.members[there].score, place)
+        row = dict_find(&large.entries, member)
+        return row != NULL and location_of_score(entry_score(row), place)
+    there = member_index(source.members, source.count, member)
+    return there >= 0 and location_of_score(source.members[there].score, place)
 
 
-cdef bint read_search(Request* request, Argument* a, int at, Source* source, LongSortedSet large, Search* search) except -1:
+cdef bint read_search(Request* request, Argument* a, int at, Source* source, LargeSortedSet large, Search* search) except -1:
     """Parse a search's arguments. Return False if they are invalid or rare."""
     cdef int op = request.op, count = request.count
     cdef bint stores = op == GEOSEARCHSTORE, searches = op in (GEOSEARCH, GEOSEARCHSTORE)
@@ -323,14 +323,14 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
     if not searches:
         # A location or a member, then a radius.
         if op in (GEORADIUS, GEORADIUS_RO):
-            if count < 6 or not to_place(&a[at], &search.center):
+            if count < 6 or not to_location(&a[at], &search.center):
                 return False
             at += 2
         else:
             if not locate(source, large, &a[at], &search.center):
                 return False
             at += 1
-        if not to_score(a[at].at, a[at].size, &search.radius) or search.radius < 0 or not to_unit(&a[at + 1], &search.unit):
+        if not to_score(a[at].ptr, a[at].size, &search.radius) or search.radius < 0 or not to_unit(&a[at + 1], &search.unit):
             return False
         search.radius *= search.unit
         search.located = search.measured = True
@@ -341,7 +341,7 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
         elif is_word(&a[at], b"WITHHASH", 8) and not stores:
             search.with_score = True
         elif is_word(&a[at], b"WITHCOORD", 9) and not stores:
-            search.with_place = True
+            search.with_location = True
         elif is_word(&a[at], b"ANY", 3):
             search.any = True
         elif is_word(&a[at], b"ASC", 3) or is_word(&a[at], b"DESC", 4):
@@ -351,7 +351,7 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
         elif at + 1 == count:
             return False
         elif is_word(&a[at], b"COUNT", 5):
-            if not to_int64(a[at + 1].at, a[at + 1].size, &search.count) or search.count <= 0:
+            if not to_int64(a[at + 1].ptr, a[at + 1].size, &search.count) or search.count <= 0:
                 return False
             at += 1
         elif not searches:
@@ -364,18 +364,18 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
         elif at + 2 == count or search.measured and not is_word(&a[at], b"FROMLONLAT", 10):
             return False
         elif is_word(&a[at], b"FROMLONLAT", 10) and not search.located:
-            if not to_place(&a[at + 1], &search.center):
+            if not to_location(&a[at + 1], &search.center):
                 return False
             search.located = True
             at += 2
         elif is_word(&a[at], b"BYRADIUS", 8):
-            if not to_score(a[at + 1].at, a[at + 1].size, &search.radius) or not to_unit(&a[at + 2], &search.unit):
+            if not to_score(a[at + 1].ptr, a[at + 1].size, &search.radius) or not to_unit(&a[at + 2], &search.unit):
                 return False
             search.radius *= search.unit
             search.measured = search.radius >= 0
             at += 2
         elif at + 3 < count and is_word(&a[at], b"BYBOX", 5):
-            if not to_score(a[at + 1].at, a[at + 1].size, &search.width) or not to_score(a[at + 2].at, a[at + 2].size, &search.height):
+            if not to_score(a[at + 1].ptr, a[at + 1].size, &search.width) or not to_score(a[at + 2].ptr, a[at + 2].size, &search.height):
                 return False
             if not to_unit(&a[at + 3], &search.unit):
                 return False
@@ -390,19 +390,19 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lon
     return search.located and search.measured and (search.count > 0 or not search.any)
 
 
-cdef int64_t find_near(Search* search, Source* source, LongSortedSet large, Output* found) except -2:
+cdef int64_t find_matches(Search* search, Source* source, LargeSortedSet large, OutputBuffer* found) except -2:
     """Collect the members in the area, in the requested order. Return their number, or -1 to fall back to Python."""
     cdef Cell[AREA_CELLS_COUNT] cells
     cdef int count = cells_around(search, cells), at, place = 0
     cdef int64_t size = 0
     cdef double lowest, beyond
-    cdef Spot spot
-    cdef Scored* scored
-    cdef Place there
-    cdef Near one
+    cdef ScorePosition spot
+    cdef ScoreItem* scored
+    cdef Location there
+    cdef GeoMatch one
     for at in range(count):
-        lowest = <double>(number_of(&cells[at]) << 2 * (PLACE_STEPS - cells[at].steps))
-        beyond = <double>((number_of(&cells[at]) + 1) << 2 * (PLACE_STEPS - cells[at].steps))
+        lowest = <double>(number_of(&cells[at]) << 2 * (GEOHASH_STEPS - cells[at].steps))
+        beyond = <double>((number_of(&cells[at]) + 1) << 2 * (GEOHASH_STEPS - cells[at].steps))
         place = 0
         if large is not None:
             spot = seek_score(&large.ranks, lowest, b"", 0, False)
@@ -410,38 +410,38 @@ cdef int64_t find_near(Search* search, Source* source, LongSortedSet large, Outp
             if large is None and place < source.count:
                 one.member = source.members[place]
                 place += 1
-            elif large is not None and spot.at < large.ranks.counts[spot.block]:
-                scored = next_scored(&large.ranks, &spot)
+            elif large is not None and spot.offset < large.ranks.counts[spot.block]:
+                scored = next_item(&large.ranks, &spot)
                 one.member.score = scored.score
                 if scored.score < beyond:
-                    see_text(scored.row, &one.member.text)
+                    view_member(scored.row, &one.member.string)
             else:
                 break
             if one.member.score >= beyond:
                 break
             if one.member.score < lowest:
                 continue
-            if not place_of_score(one.member.score, &there):
+            if not location_of_score(one.member.score, &there):
                 return -1
-            one.away = distance_within(search, there)
-            if one.away >= 0:
-                one.rank, one.number = -one.away if search.descending else one.away, size
-                add(found, <char*>&one, sizeof(Near))
+            one.distance = distance_within(search, there)
+            if one.distance >= 0:
+                one.rank, one.number = -one.distance if search.descending else one.distance, size
+                add(found, <char*>&one, sizeof(GeoMatch))
                 size += 1
     if size > 1 and (search.ordered or (search.count and not search.any)):
-        qsort(found.at, size, sizeof(Near), by_distance)
+        qsort(found.ptr, size, sizeof(GeoMatch), by_distance)
     return min(size, search.count) if search.count else size
 
 
 cdef int by_distance(const void* one, const void* other) noexcept nogil:
-    cdef const Near* first = <const Near*>one
-    cdef const Near* second = <const Near*>other
+    cdef const GeoMatch* first = <const GeoMatch*>one
+    cdef const GeoMatch* second = <const GeoMatch*>other
     return 1 if first.rank > second.rank or (first.rank == second.rank and first.number > second.number) else -1
 
 
-cdef double distance_within(Search* search, Place place) noexcept nogil:
+cdef double distance_within(Search* search, Location place) noexcept nogil:
     """Return a location's distance from the center, or -1 if it is outside the area."""
-    cdef Place one, other
+    cdef Location one, other
     cdef double away
     if not search.boxed:
         away = distance(search.center, place)
@@ -460,12 +460,12 @@ cdef int steps_for(double radius, double latitude) noexcept nogil:
     """Return the geohash precision at which 9 cells cover a circle."""
     cdef int steps = -1
     if radius == 0:
-        return PLACE_STEPS
-    while radius < MERCATOR_MOST:
+        return GEOHASH_STEPS
+    while radius < MERCATOR_MAX:
         radius *= 2
         steps += 1
     steps -= (fabs(latitude) > 66) + (fabs(latitude) > 80)
-    return max(1, min(<int>PLACE_STEPS, steps))
+    return max(1, min(<int>GEOHASH_STEPS, steps))
 
 
 cdef inline Cell beside(Cell* cell, int east, int north) noexcept nogil:
@@ -486,7 +486,7 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
     cdef double aside = wide / EARTH_RADIUS_METERS / cos(edge * DEGREE) / DEGREE
     cdef double west = longitude - aside, south = latitude - up, east = longitude + aside, north = latitude + up
     cdef int steps = steps_for(sqrt(wide * wide + high * high) if search.boxed else search.radius, latitude)
-    cdef Cell middle = cell_of(&search.center, steps, LATITUDE_MOST)
+    cdef Cell middle = cell_of(&search.center, steps, LATITUDE_MAX)
     cdef Cell[4] sides
     cdef Cell other
     cdef double[4][4] bounds
@@ -500,7 +500,7 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
             bounds_of(&sides[at], bounds[at])
         if bounds[0][3] < north or bounds[1][1] > south or bounds[2][2] < east or bounds[3][0] > west:
             steps -= 1
-            middle = cell_of(&search.center, steps, LATITUDE_MOST)
+            middle = cell_of(&search.center, steps, LATITUDE_MAX)
     bounds_of(&middle, own)
     found[0] = middle
     for at in range(8):

@@ -10,7 +10,7 @@ cdef inline bint is_between(char byte, char one, char other) noexcept nogil:
 
 cdef size_t step_of(Argument* pattern, size_t at, char byte, bint* taken) noexcept nogil:
     """Match one byte against a pattern element other than a star. Store the result and return the element's end."""
-    cdef const char* text = pattern.at
+    cdef const char* text = pattern.ptr
     cdef size_t end = pattern.size
     cdef bint negated, found = False
     if text[at] == c"?":
@@ -44,14 +44,14 @@ cdef bint is_match(Argument* pattern, Argument* text) noexcept nogil:
     cdef size_t star = pattern.size + 1
     cdef bint taken = False
     if not text.size:
-        return not pattern.size or (pattern.size == 1 and pattern.at[0] == c"*")
+        return not pattern.size or (pattern.size == 1 and pattern.ptr[0] == c"*")
     while place < text.size:
         if at < pattern.size:
-            if pattern.at[at] == c"*":
+            if pattern.ptr[at] == c"*":
                 at += 1
                 star, begin = at, place
                 continue
-            next = step_of(pattern, at, text.at[place], &taken)
+            next = step_of(pattern, at, text.ptr[place], &taken)
             if taken:
                 at, place = next, place + 1
                 continue
@@ -59,6 +59,6 @@ cdef bint is_match(Argument* pattern, Argument* text) noexcept nogil:
             return False
         begin += 1
         at, place = star, begin
-    while at < pattern.size and pattern.at[at] == c"*":
+    while at < pattern.size and pattern.ptr[at] == c"*":
         at += 1
     return at == pattern.size

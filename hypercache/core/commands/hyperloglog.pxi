@@ -39,7 +39,7 @@ cdef extern from *:
     int __builtin_ctzll(unsigned long long bits) noexcept nogil
 
 
-cdef bint open_registers(const uint8_t* at, size_t size, uint8_t* registers) noexcept nogil:
+cdef bint decode_registers(const uint8_t* at, size_t size, uint8_t* registers) noexcept nogil:
     """Decode into one byte per register. Return False if the string is not a valid HyperLogLog."""
     cdef const uint8_t* end = at + size
     cdef uint32_t four
@@ -77,7 +77,7 @@ cdef bint open_registers(const uint8_t* at, size_t size, uint8_t* registers) noe
     return place == REGISTERS_COUNT
 
 
-cdef size_t pack_runs(const uint8_t* registers, uint8_t* at, size_t most) noexcept nogil:
+cdef size_t encode_sparse(const uint8_t* registers, uint8_t* at, size_t most) noexcept nogil:
     """Write the sparse encoding. Return its size, or 0 if it is too long or a register is too high for it."""
     cdef int place = 0, count, some
     cdef uint8_t number
@@ -102,7 +102,7 @@ cdef size_t pack_runs(const uint8_t* registers, uint8_t* at, size_t most) noexce
     return size if size <= most else 0
 
 
-cdef void pack_registers(const uint8_t* registers, uint8_t* at) noexcept nogil:
+cdef void encode_dense(const uint8_t* registers, uint8_t* at) noexcept nogil:
     """Write the dense encoding, 6 bits per register."""
     cdef uint32_t four
     cdef int place
@@ -188,7 +188,7 @@ cdef double tau(double x) noexcept nogil:
     return z / 3
 
 
-cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run PFADD, PFCOUNT or PFMERGE. Return False, with nothing changed, to fall back to Python."""
     cdef Table table = engine.table
     cdef uint8_t* registers = <uint8_t*>engine.core.scratch
@@ -201,7 +201,7 @@ cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) 
     cdef uint64_t hashed
     cdef uint8_t run
     cdef Argument text
-    if request.count > KEYS_COUNT or (engine.core.grows[op] and not engine.has_room()):
+    if request.count > KEYS_COUNT or (engine.core.grows[op] and not engine.ensure_memory()):
         return False
     keys[0] = request[0]
     if op != PFADD:
@@ -210,8 +210,8 @@ cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) 
         if not engine.find(&keys[at], &records[at]) or (records[at] != NULL and records[at].value_size & PACKED):
             return False
     if op == PFCOUNT and count == 1 and records[0] != NULL:
-        if tally_runs(<uint8_t*>value_at(records[0]), records[0].value_size, counts):
-            engine.count_look(records[0])
+        if tally_runs(<uint8_t*>value_ptr(records[0]), records[0].value_size, counts):
+            engine.count_lookup(records[0])
             table.count_use(records[0])
             add_number(out, c":", estimate(counts))
             return True
@@ -219,25 +219,25 @@ cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) 
     for at in range(count):
         if records[at] == NULL:
             continue
-        if not open_registers(<uint8_t*>value_at(records[at]), records[at].value_size, others if at else registers):
+        if not decode_registers(<uint8_t*>value_ptr(records[at]), records[at].value_size, others if at else registers):
             return False
-        dense = dense or value_at(records[at])[4] == DENSE
+        dense = dense or value_ptr(records[at])[4] == DENSE
         for place in range(REGISTERS_COUNT if at else 0):
             registers[place] = max(registers[place], others[place])
     if op == PFADD:
         changed = records[0] == NULL
         for at in range(2, request.count):
-            hashed = hc_murmur(<const uint8_t*>a[at].at, a[at].size)
+            hashed = hc_murmur(<const uint8_t*>a[at].ptr, a[at].size)
             place, run = hashed & (REGISTERS_COUNT - 1), __builtin_ctzll(hashed >> 14 | 1ULL << RUN_BITS) + 1
             if registers[place] < run:
                 registers[place] = run
                 changed = True
     if op != PFCOUNT and (changed or op == PFMERGE):
-        text.at, text.size = <const char*>others, write_log(engine, registers, others, dense)
+        text.ptr, text.size = <const char*>others, encode_hyperloglog(engine, registers, others, dense)
         if op == PFADD and table.dirty is not None and text.size >= AMENDED_VALUE_BYTES:
             return False
     for at in range(count):
-        engine.count_look(records[at])
+        engine.count_lookup(records[at])
         if records[at] != NULL:
             table.count_use(records[at])
     if op == PFCOUNT:
@@ -253,13 +253,13 @@ cdef bint run_on_log(Engine engine, Request* request, Argument* a, Output* out) 
     return True
 
 
-cdef size_t write_log(Engine engine, const uint8_t* registers, uint8_t* at, bint dense) except 0:
+cdef size_t encode_hyperloglog(Engine engine, const uint8_t* registers, uint8_t* at, bint dense) except 0:
     """Encode a HyperLogLog, sparse if possible. Return its size."""
     cdef size_t size = 0, most = max(<Py_ssize_t>HLL_HEAD_BYTES, <Py_ssize_t>engine.core.server.packing.hll_sparse_max_bytes)
     if not dense:
-        size = pack_runs(registers, at + HLL_HEAD_BYTES, most - HLL_HEAD_BYTES)
+        size = encode_sparse(registers, at + HLL_HEAD_BYTES, most - HLL_HEAD_BYTES)
     if not size:
-        pack_registers(registers, at + HLL_HEAD_BYTES)
+        encode_dense(registers, at + HLL_HEAD_BYTES)
     memcpy(at, b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80", HLL_HEAD_BYTES)
     at[4] = SPARSE if size else DENSE
     return HLL_HEAD_BYTES + size if size else DENSE_BYTES

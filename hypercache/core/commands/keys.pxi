@@ -19,7 +19,7 @@ cdef const char* DUMP_CODES = b"\1\2\5\4"
 cdef Argument[LISTED_MAX_COUNT] listed
 
 
-cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_keys(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a keyspace command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
     if op == SORT or op == SORT_RO:
@@ -27,17 +27,17 @@ cdef bint run_on_keys(Engine engine, Request* request, Argument* a, Output* out)
     if op == DUMP:
         return dump_value(engine, a, out)
     if op == RESTORE:
-        return restore_text(engine, a, count, out)
+        return restore_string(engine, a, count, out)
     if op in (COPY, RENAME, RENAMENX):
-        return put_elsewhere(engine, op, a, count, out)
-    if engine.owns != NULL or engine.clustered or engine.table.old:
+        return run_copy_or_rename(engine, op, a, count, out)
+    if engine.owns != NULL or engine.clustered or engine.table.flushed:
         # Other nodes have keys too, or survivors of a flush are not restored yet.
         return False
     if op == DBSIZE:
         add_number(out, c":", engine.table.root.count)
         return True
     if op == RANDOMKEY:
-        return answer_any_key(engine, out)
+        return run_randomkey(engine, out)
     if op == KEYS and engine.table.root.count <= LISTED_MAX_COUNT:
         return list_keys(engine, 0, NEVER, &a[1], False, out)
     return op == SCAN and scan(engine, a, count, out)
@@ -49,11 +49,11 @@ cdef bytes type_name(Record* record):
     if record.value_size == OBJECT:
         return type_of(value_of(record)).name.encode()
     if record.value_size & PACKED:
-        code = <uint8_t>value_at(record)[0]
+        code = <uint8_t>value_ptr(record)[0]
     return _NAMES[code] if code < len(_NAMES) else type_coded(code).name.encode()
 
 
-cdef bint answer_type(Engine engine, Record* record, Output* out) except -1:
+cdef bint reply_type(Engine engine, Record* record, OutputBuffer* out) except -1:
     """Run TYPE on a value that is not an inline string."""
     cdef bytes name = type_name(record)
     engine.table.hits += 1
@@ -63,28 +63,28 @@ cdef bint answer_type(Engine engine, Record* record, Output* out) except -1:
     return True
 
 
-cdef bint answer_encoding(Engine engine, Argument* key, Output* out) except -1:
+cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except -1:
     """Run ``OBJECT ENCODING key``. The types in `hypercache.values` define the names that Redis would report."""
-    cdef Found found
-    cdef Packed value
+    cdef KeyLookup found
+    cdef PackedReader value
     cdef Argument text
     cdef const char* name = b"quicklist"
     cdef int64_t number = 0
     cdef size_t longest
     cdef int code, most
-    if not look(engine, key, &found) or found.record == NULL or found.record.value_size == OBJECT:
+    if not lookup_key(engine, key, &found) or found.record == NULL or found.record.value_size == OBJECT:
         return False
     packing = engine.core.server.packing
     if not found.record.value_size & PACKED:
         name = b"embstr" if found.record.value_size <= EMBEDDED_MAX_BYTES else b"raw"
-        if to_int64(value_at(found.record), found.record.value_size, &number):
+        if to_int64(value_ptr(found.record), found.record.value_size, &number):
             name = b"int"
     else:
-        code = value_at(found.record)[0]
+        code = value_ptr(found.record)[0]
         if not LIST_CODE <= code <= HASH_CODE or not open_record(found.record, code, &value):
             return False
         if code == SET_CODE:
-            name = b"hashtable" if any_word(&value) or value.count > packing.set_max_intset_entries else b"intset"
+            name = b"hashtable" if has_non_integer(&value) or value.count > packing.set_max_intset_entries else b"intset"
         elif code != LIST_CODE:
             most = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
             longest = packing.hash_max_listpack_value if code == HASH_CODE else packing.zset_max_listpack_value
@@ -93,7 +93,7 @@ cdef bint answer_encoding(Engine engine, Argument* key, Output* out) except -1:
                 value.count, longest = 0, 0
                 name = b"hashtable" if code == HASH_CODE else b"skiplist"
             while value.count:
-                next_text(&value, &text)
+                next_string(&value, &text)
                 if text.size > longest:
                     name = b"hashtable" if code == HASH_CODE else b"skiplist"
                     break
@@ -104,39 +104,39 @@ cdef bint answer_encoding(Engine engine, Argument* key, Output* out) except -1:
     return True
 
 
-cdef bint answer_any_key(Engine engine, Output* out) except -1:
+cdef bint run_randomkey(Engine engine, OutputBuffer* out) except -1:
     """Run RANDOMKEY."""
     cdef Record* found[1]
-    if not draw(engine.table, found, 1, False, None):
-        engine.answer_nil(out)
+    if not sample_records(engine.table, found, 1, False, None):
+        engine.reply_nil(out)
     elif engine.table.has_expired(found[0]):
         return False
     else:
-        add_bulk(out, key_at(found[0]), key_size(found[0]))
+        add_bulk(out, key_ptr(found[0]), key_size(found[0]))
     return True
 
 
-cdef bint put_elsewhere(Engine engine, int op, Argument* a, int count, Output* out) except -1:
+cdef bint run_copy_or_rename(Engine engine, int op, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``COPY source destination [REPLACE]``, ``RENAME source destination`` or ``RENAMENX source destination``."""
-    cdef Found source, target
+    cdef KeyLookup source, target
     cdef Record* record
     cdef Argument value
     cdef bint replaces = op == RENAME or (count == 4 and is_word(&a[3], b"REPLACE", 7))
     if count != (4 if op == COPY and replaces else 3) or is_same(&a[1], &a[2]):
         return False
-    if not look(engine, &a[1], &source) or not look(engine, &a[2], &target):
+    if not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target):
         return False
     record = source.record
-    if record == NULL or record.value_size == OBJECT or is_awaited(engine, &a[1]) or is_awaited(engine, &a[2]):
+    if record == NULL or record.value_size == OBJECT or has_blocked_client(engine, &a[1]) or has_blocked_client(engine, &a[2]):
         return False
-    if op != COPY and not may_remove(engine):
+    if op != COPY and not can_delete(engine):
         return False
     if op == COPY:
         count_read(engine, &source)
     if target.record != NULL and not replaces:
         add(out, b":0\r\n", 4)
         return True
-    value.at, value.size = value_at(record), value_size(record)
+    value.ptr, value.size = value_ptr(record), value_size(record)
     engine.set(&a[2], &value, source.deadline, target.slot, target.hashed, record.value_size & PACKED)
     if op != COPY:
         remove_key(engine, &a[1], source.slot, source.hashed)
@@ -149,38 +149,38 @@ cdef bint put_elsewhere(Engine engine, int op, Argument* a, int count, Output* o
 
 # The whole keyspace
 
-cdef bint scan(Engine engine, Argument* a, int count, Output* out) except -1:
+cdef bint scan(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]``."""
     cdef int64_t cursor = 0, wanted = 10
     cdef bytes kind = None
     cdef Argument pattern
     cdef int at
-    pattern.at, pattern.size = b"*", 1
-    if count < 2 or count & 1 or not to_int64(a[1].at, a[1].size, &cursor) or not 0 <= cursor < SLOTS_COUNT:
+    pattern.ptr, pattern.size = b"*", 1
+    if count < 2 or count & 1 or not to_int64(a[1].ptr, a[1].size, &cursor) or not 0 <= cursor < SLOTS_COUNT:
         return False
     for at in range(2, count, 2):
         if is_word(&a[at], b"MATCH", 5):
             pattern = a[at + 1]
         elif is_word(&a[at], b"TYPE", 4):
-            kind = text_of(&a[at + 1]).lower()
-        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].at, a[at + 1].size, &wanted):
+            kind = bytes_of(&a[at + 1]).lower()
+        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, &wanted):
             return False
     return 0 < wanted <= LISTED_MAX_COUNT // 2 and list_keys(engine, <uint32_t>cursor, wanted, &pattern, True, out, kind)
 
 
 cdef bint list_keys(
-    Engine engine, uint32_t slot, int64_t wanted, Argument* pattern, bint says_where, Output* out, bytes kind=None
+    Engine engine, uint32_t slot, int64_t wanted, Argument* pattern, bint says_where, OutputBuffer* out, bytes kind=None
 ) except -1:
     """Reply with the keys that match a pattern and an optional type. Scans whole slots until `wanted` keys have been examined."""
     cdef Table table = engine.table
-    cdef Position position
+    cdef IndexCursor position
     cdef Node* leaf
     cdef Record* record
     cdef uint64_t* entries
     cdef int64_t seen = 0
     cdef int found = 0, at
     cdef uint32_t place, next = slot
-    cdef bint matches_all = pattern.size == 1 and pattern.at[0] == c"*"
+    cdef bint matches_all = pattern.size == 1 and pattern.ptr[0] == c"*"
     if pattern.size > PATTERN_MAX_BYTES:
         return False
     position.digits[0], position.digits[1], position.length = slot >> 7, slot & 127, SLOT_DEPTH
@@ -191,7 +191,7 @@ cdef bint list_keys(
         if leaf == NULL or (seen >= wanted and next != slot):
             break
         slot = next
-        entries = <uint64_t*>leaf.at
+        entries = <uint64_t*>leaf.ptr
         for place in range(leaf.size):
             if not entries[place]:
                 continue
@@ -201,29 +201,29 @@ cdef bint list_keys(
             if found == LISTED_MAX_COUNT:
                 return False
             seen += 1
-            listed[found].at, listed[found].size = key_at(record), key_size(record)
+            listed[found].ptr, listed[found].size = key_ptr(record), key_size(record)
             found += (matches_all or is_match(pattern, &listed[found])) and (kind is None or type_name(record) == kind)
-        if not step_over(&position):
+        if not advance_cursor(&position):
             leaf = NULL
             break
     if says_where:
         add(out, b"*2\r\n", 4)
-        answer_digits(0 if leaf == NULL and seen < wanted else (slot + 1) % SLOTS_COUNT, out)
+        reply_number_string(0 if leaf == NULL and seen < wanted else (slot + 1) % SLOTS_COUNT, out)
     add_number(out, c"*", found)
     for at in range(found):
-        add_bulk(out, listed[at].at, listed[at].size)
+        add_bulk(out, listed[at].ptr, listed[at].size)
     return True
 
 
-cdef inline int answer_digits(int64_t number, Output* out) except -1:
+cdef inline int reply_number_string(int64_t number, OutputBuffer* out) except -1:
     """Reply with a number as a bulk string."""
     cdef char[NUMBER_MAX_BYTES] digits
-    return add_bulk(out, digits, number_text(number, digits))
+    return add_bulk(out, digits, format_int64(number, digits))
 
 
 # DUMP and RESTORE
 
-cdef inline int add_length(Output* out, size_t size) except -1:
+cdef inline int add_length(OutputBuffer* out, size_t size) except -1:
     """Append an RDB-encoded length below 2 ** 32."""
     cdef uint8_t[5] text
     if size < 1 << 6:
@@ -236,59 +236,59 @@ cdef inline int add_length(Output* out, size_t size) except -1:
     return add(out, <char*>text, 5)
 
 
-cdef bint dump_value(Engine engine, Argument* a, Output* out) except -1:
+cdef bint dump_value(Engine engine, Argument* a, OutputBuffer* out) except -1:
     """Run ``DUMP key`` on a string or a packed collection."""
-    cdef Found found
-    cdef Packed value
+    cdef KeyLookup found
+    cdef PackedReader value
     cdef Argument text
-    cdef Output dumped
+    cdef OutputBuffer dumped
     cdef double score
     cdef uint64_t checksum
     cdef int code = 0
-    if not look(engine, &a[1], &found) or found.record == NULL or found.record.value_size == OBJECT:
+    if not lookup_key(engine, &a[1], &found) or found.record == NULL or found.record.value_size == OBJECT:
         return False
-    dumped.at, dumped.size, dumped.room = engine.core.scratch, 0, SCRATCH_BYTES
+    dumped.ptr, dumped.size, dumped.capacity = engine.core.scratch, 0, SCRATCH_BYTES
     if not found.record.value_size & PACKED:
         if found.record.value_size > SCRATCH_BYTES // 2:
             return False
         add(&dumped, b"\0", 1)
         add_length(&dumped, found.record.value_size)
-        add(&dumped, value_at(found.record), found.record.value_size)
+        add(&dumped, value_ptr(found.record), found.record.value_size)
     else:
-        code = value_at(found.record)[0]
+        code = value_ptr(found.record)[0]
         if not LIST_CODE <= code <= HASH_CODE or not open_record(found.record, code, &value):
             return False
         # The RDB type codes equal ours, except for sorted sets.
         add(&dumped, &DUMP_CODES[code - 1], 1)
         add_length(&dumped, value.count // (2 if code >= ZSET_CODE else 1))
         while value.count:
-            next_text(&value, &text)
+            next_string(&value, &text)
             add_length(&dumped, text.size)
-            add(&dumped, text.at, text.size)
+            add(&dumped, text.ptr, text.size)
             if code == ZSET_CODE:
                 score = next_score(&value)
                 add(&dumped, <char*>&score, 8)
     add(&dumped, b"\x0a\0", 2)
-    checksum = hc_crc64(<const uint8_t*>dumped.at, dumped.size)
+    checksum = hc_crc64(<const uint8_t*>dumped.ptr, dumped.size)
     add(&dumped, <char*>&checksum, CHECKSUM_BYTES)
     engine.table.hits += 1
-    add_bulk(out, dumped.at, dumped.size)
+    add_bulk(out, dumped.ptr, dumped.size)
     return True
 
 
-cdef bint restore_text(Engine engine, Argument* a, int count, Output* out) except -1:
+cdef bint restore_string(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``RESTORE key milliseconds dump [REPLACE]`` on a string that is not compressed."""
-    cdef const uint8_t* at = <const uint8_t*>a[3].at
+    cdef const uint8_t* at = <const uint8_t*>a[3].ptr
     cdef const uint8_t* end = at + a[3].size - DUMP_FOOTER_BYTES
-    cdef Found found
+    cdef KeyLookup found
     cdef Argument text
     cdef uint64_t checksum
     cdef int64_t lifetime = 0
     cdef int head
     cdef char[NUMBER_MAX_BYTES] digits
-    if count > 5 or (count == 5 and not is_word(&a[4], b"REPLACE", 7)) or not to_int64(a[2].at, a[2].size, &lifetime):
+    if count > 5 or (count == 5 and not is_word(&a[4], b"REPLACE", 7)) or not to_int64(a[2].ptr, a[2].size, &lifetime):
         return False
-    if a[3].size < DUMP_FOOTER_BYTES + 2 or at[0] or not 0 <= lifetime < SECONDS_MOST:
+    if a[3].size < DUMP_FOOTER_BYTES + 2 or at[0] or not 0 <= lifetime < MAX_SECONDS:
         return False
     memcpy(&checksum, end + 2, CHECKSUM_BYTES)
     if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(at, a[3].size - CHECKSUM_BYTES) != checksum:
@@ -297,20 +297,20 @@ cdef bint restore_text(Engine engine, Argument* a, int count, Output* out) excep
     head = 2 if at[1] < 0x40 or at[1] >= 0xC0 else 3 if at[1] < 0x80 else 6
     if at[1] > 0xC2 or 0x80 < at[1] < 0xC0 or end - at < head:
         return False
-    text.at = <const char*>at + head
+    text.ptr = <const char*>at + head
     if at[1] >= 0xC0:
         text.size = 1 << (at[1] & 3)
     elif head == 6:
         text.size = <size_t>at[2] << 24 | at[3] << 16 | at[4] << 8 | at[5]
     else:
         text.size = at[1] if head == 2 else (at[1] & 63) << 8 | at[2]
-    if text.size != <size_t>(end - at - head) or text.size > LONG_VALUE_BYTES:
+    if text.size != <size_t>(end - at - head) or text.size > INLINE_MAX_BYTES:
         return False
     if at[1] >= 0xC0:
         head = at[2] if text.size == 1 else at[2] | at[3] << 8 if text.size == 2 else <int>(at[2] | at[3] << 8 | at[4] << 16 | <uint32_t>at[5] << 24)
-        text.size = number_text(<int8_t>head if text.size == 1 else <int16_t>head if text.size == 2 else head, digits)
-        text.at = digits
-    if not look(engine, &a[1], &found) or (found.record != NULL and count == 4):
+        text.size = format_int64(<int8_t>head if text.size == 1 else <int16_t>head if text.size == 2 else head, digits)
+        text.ptr = digits
+    if not lookup_key(engine, &a[1], &found) or (found.record != NULL and count == 4):
         return False
     engine.set(&a[1], &text, lifetime + engine.table.now if lifetime else 0, found.slot, found.hashed)
     add(out, b"+OK\r\n", 5)

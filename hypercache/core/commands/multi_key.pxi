@@ -1,6 +1,6 @@
 # Helpers and dispatch for multi-key commands. All keys are looked up and checked before any of them changes.
 
-cdef struct Found:
+cdef struct KeyLookup:
     # The result of a key lookup.
     Argument* key
     uint32_t slot
@@ -9,22 +9,22 @@ cdef struct Found:
     int64_t deadline
 
 
-cdef bint look(Engine engine, Argument* key, Found* found) except -1:
+cdef bint lookup_key(Engine engine, Argument* key, KeyLookup* found) except -1:
     """Look up a key. Return False if it has expired, which Python handles."""
     found.key = key
-    found.slot, found.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
-    found.record = engine.table.find_in(found.slot, found.hashed, key.at, key.size)
+    found.slot, found.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
+    found.record = engine.table.find_in(found.slot, found.hashed, key.ptr, key.size)
     found.deadline = 0 if found.record == NULL else deadline_of(found.record)
     return not found.deadline or found.deadline > engine.table.now
 
 
-cdef inline void count_read(Engine engine, Found* found) noexcept:
-    engine.count_look(found.record)
+cdef inline void count_read(Engine engine, KeyLookup* found) noexcept:
+    engine.count_lookup(found.record)
     if found.record != NULL:
         engine.table.count_use(found.record)
 
 
-cdef int put_back(Engine engine, Found* found, Making* made, int code) except -1:
+cdef int store_packed(Engine engine, KeyLookup* found, PackedBuilder* made, int code) except -1:
     """Store a packed value with the deadline in `found`, or delete the key if the value is empty."""
     cdef Argument text
     if made.count:
@@ -35,43 +35,43 @@ cdef int put_back(Engine engine, Found* found, Making* made, int code) except -1
     return 0
 
 
-cdef inline int number_at(int op) noexcept nogil:
+cdef inline int numkeys_index(int op) noexcept nogil:
     """Return the index of a command's numkeys argument, or 0 if it has none."""
     if key_layout(op) == KEYS_NUMKEYS:
         return 1
     return 2 if key_layout(op) in (KEYS_DESTINATION_NUMKEYS, KEYS_TIMEOUT_NUMKEYS) else 0
 
 
-cdef bint share_own_slot(Engine engine, Request* request, Argument* a) noexcept:
+cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) noexcept:
     """Return whether all keys of a command are in one slot that this node serves."""
-    cdef int op = request.op, number = number_at(request.op), at = engine.core.keys_at[op][0], last = engine.core.keys_at[op][1]
-    cdef int step = engine.core.keys_at[op][2]
+    cdef int op = request.op, number = numkeys_index(request.op), at = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
+    cdef int step = engine.core.key_range[op][2]
     cdef int64_t count = 0
     cdef uint32_t slot
     if number:
-        if number >= request.count or not to_int64(a[number].at, a[number].size, &count) or not 0 < count < request.count - number:
+        if number >= request.count or not to_int64(a[number].ptr, a[number].size, &count) or not 0 < count < request.count - number:
             return False
         at, last, step = number + 1, number + <int>count, 1
     elif last < 0:
         last += request.count
     if at < 1 or step < 1 or last >= request.count or last < at:
         return False
-    slot = slot_of(a[at].at, a[at].size)
-    if (engine.owns != NULL and not engine.owns[slot]) or (key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].at, a[1].size) != slot):
+    slot = slot_of(a[at].ptr, a[at].size)
+    if (engine.owns != NULL and not engine.owns[slot]) or (key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot):
         return False
     while at <= last:
-        if slot_of(a[at].at, a[at].size) != slot:
+        if slot_of(a[at].ptr, a[at].size) != slot:
             return False
         at += step
     return True
 
 
-cdef bint run_on_several(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_multi_key(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a multi-key command. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
     cdef size_t replies = out.size
     cdef bint done
-    if not engine.core.least[op] <= request.count <= engine.core.most[op] or (engine.core.grows[op] and not engine.has_room()):
+    if not engine.core.minimum[op] <= request.count <= engine.core.maximum[op] or (engine.core.grows[op] and not engine.ensure_memory()):
         return False
     if family_of(op) == FAMILY_SET_ALGEBRA:
         done = run_on_sets(engine, request, a, out)

@@ -2,10 +2,10 @@
 # the same members.
 
 cdef enum:
-    DRAWN_MAX_COUNT = 1 << 16
+    RANDOM_MAX_COUNT = 1 << 16
 
 
-cdef int any_place(object rng, int count) except -1:
+cdef int random_index(object rng, int count) except -1:
     """Return a random index below ``count``, as `Random.choice` does."""
     cdef int bits = 0, left = count, place = count
     while left:
@@ -20,7 +20,7 @@ cdef int any_place(object rng, int count) except -1:
 cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pattern) noexcept:
     """Parse ``[MATCH pattern] [COUNT count]`` after a cursor; a NULL pattern matches all. Return False to fall back to Python."""
     cdef int at
-    pattern.at, pattern.size = NULL, 0
+    pattern.ptr, pattern.size = NULL, 0
     if not request.count & 1:
         return False
     for at in range(3, request.count, 2):
@@ -28,39 +28,39 @@ cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pat
             pattern[0] = a[at + 1]
             if pattern.size > PATTERN_MAX_BYTES:
                 return False
-        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].at, a[at + 1].size, count) or count[0] <= 0:
+        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, count) or count[0] <= 0:
             return False
-    if pattern.size == 1 and pattern.at[0] == c"*":
-        pattern.at = NULL
+    if pattern.size == 1 and pattern.ptr[0] == c"*":
+        pattern.ptr = NULL
     return True
 
 
-cdef bint answer_scan(Request* request, Argument* a, Packed* value, int step, Output* out) except -1:
+cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int step, OutputBuffer* out) except -1:
     """Run ``… key 0 [MATCH pattern] [COUNT count]``, returning the whole collection. Each member takes `step` items."""
     cdef int64_t number = 1
     cdef Argument pattern
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
     cdef int found = 0, at
-    if a[2].size != 1 or a[2].at[0] != c"0" or not read_scan(request, a, &number, &pattern):
+    if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &number, &pattern):
         return False
     add(out, b"*2\r\n$1\r\n0\r\n", 11)
-    if pattern.at == NULL:
+    if pattern.ptr == NULL:
         add_number(out, c"*", value.count)
-        add_texts(out, value)
+        add_strings(out, value)
         return True
     while value.count:
-        next_text(value, &texts[found])
+        next_string(value, &texts[found])
         if step == 2:
-            next_text(value, &texts[found + 1])
+            next_string(value, &texts[found + 1])
         if is_match(&pattern, &texts[found]):
             found += step
     add_number(out, c"*", found)
     for at in range(found):
-        add_bulk(out, texts[at].at, texts[at].size)
+        add_bulk(out, texts[at].ptr, texts[at].size)
     return True
 
 
-cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value, int step, Output* out) except -1:
+cdef bint reply_random_members(Engine engine, Request* request, Argument* a, PackedReader* value, int step, OutputBuffer* out) except -1:
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``. Each member takes `step` items."""
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
     cdef int64_t wanted = 0
@@ -69,15 +69,15 @@ cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value
     cdef size_t start = out.size
     cdef Argument* text
     while value.count:
-        next_text(value, &texts[count])
+        next_string(value, &texts[count])
         count += 1
     if request.count == 2:
-        text = &texts[step * any_place(engine.core.server.rng, count // step)]
-        add_bulk(out, text.at, text.size)
+        text = &texts[step * random_index(engine.core.server.rng, count // step)]
+        add_bulk(out, text.ptr, text.size)
         return True
     if request.count == 4 and step == 2:
         paired = is_word(&a[3], b"WITHVALUES", 10)
-    if request.count != 3 + paired or not to_int64(a[2].at, a[2].size, &wanted) or not -DRAWN_MAX_COUNT < wanted < DRAWN_MAX_COUNT:
+    if request.count != 3 + paired or not to_int64(a[2].ptr, a[2].size, &wanted) or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT:
         return False
     places = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
     add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
@@ -88,13 +88,13 @@ cdef bint answer_any(Engine engine, Request* request, Argument* a, Packed* value
         text = &texts[step * place]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, text.at, text.size)
+        add_bulk(out, text.ptr, text.size)
         if paired:
-            add_bulk(out, text[1].at, text[1].size)
+            add_bulk(out, text[1].ptr, text[1].size)
     return True
 
 
-cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, Making* made, Output* out) except -1:
+cdef int pop_random_packed(Engine engine, Request* request, Argument* a, PackedReader* value, PackedBuilder* made, OutputBuffer* out) except -1:
     """Run ``SPOP key [count]`` and build the remaining set."""
     cdef Argument[MEMBERS_MAX_COUNT] members
     # The remaining members in order, and each member's index in that order.
@@ -103,27 +103,27 @@ cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, M
     cdef int64_t wanted = 1, number
     cdef int count = 0, words = 0, place
     cdef list chosen
-    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].at, a[2].size, &wanted) and 0 <= wanted < DRAWN_MAX_COUNT)):
-        return NOT_HERE
+    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
+        return FALLBACK
     while value.count:
-        next_text(value, &members[count])
-        words += not to_int64(members[count].at, members[count].size, &number)
+        next_string(value, &members[count])
+        words += not to_int64(members[count].ptr, members[count].size, &number)
         rows[count] = places[count] = count
         count += 1
-    if (0 < words < count and words <= wanted) or (wanted >= count and not may_remove(engine)):
+    if (0 < words < count and words <= wanted) or (wanted >= count and not can_delete(engine)):
         # Either only integers may remain, and a packed set cannot record that it is not an intset; or the key is deleted and needs
         # a tombstone.
-        return NOT_HERE
+        return FALLBACK
     rng = engine.core.server.rng
     if request.count == 2:
-        chosen = [any_place(rng, count)]
-        add_bulk(out, members[chosen[0]].at, members[chosen[0]].size)
+        chosen = [random_index(rng, count)]
+        add_bulk(out, members[chosen[0]].ptr, members[chosen[0]].size)
     else:
         chosen = drawn(rng, range(count), wanted)
         add_number(out, c"~" if engine.resp3 else c"*", len(chosen))
     for place in chosen:
         if request.count == 3:
-            add_bulk(out, members[place].at, members[place].size)
+            add_bulk(out, members[place].ptr, members[place].size)
         # The last member takes its position.
         count -= 1
         rows[places[place]] = rows[count]
@@ -132,4 +132,4 @@ cdef int take_any(Engine engine, Request* request, Argument* a, Packed* value, M
     for place in range(count):
         splice(made, made.size, 0, &members[rows[place]])
     made.count = count
-    return CHANGED if chosen else SAME
+    return CHANGED if chosen else UNCHANGED

@@ -7,59 +7,59 @@ cdef enum:
 assert SETS_MAX_COUNT * COMPACT_MAX_COUNT <= GATHERED_MAX_COUNT
 
 
-cdef struct Gathered:
+cdef struct MemberSet:
     # A temporary hash set: distinct members in insertion order, and buckets that hold a member's index + 1.
     Argument[GATHERED_MAX_COUNT] members
-    uint16_t[2 * GATHERED_MAX_COUNT] places
+    uint16_t[2 * GATHERED_MAX_COUNT] buckets
     uint32_t mask
     int count
 
 
 cdef struct Numbered:
     int64_t number
-    Argument text
+    Argument string
 
 
 # Scratch space, used by one command at a time.
-cdef Gathered gathered
+cdef MemberSet gathered
 cdef Argument[GATHERED_MAX_COUNT] chosen_members
 cdef Numbered[GATHERED_MAX_COUNT] numbered
 
 
-cdef inline uint32_t place_in_gathered(Argument* member) noexcept nogil:
+cdef inline uint32_t member_bucket(Argument* member) noexcept nogil:
     """Return a member's bucket, or the empty bucket where it would be inserted."""
-    cdef uint32_t at = <uint32_t>hash_of(member.at, member.size) & gathered.mask
-    while gathered.places[at] and not is_same(&gathered.members[gathered.places[at] - 1], member):
+    cdef uint32_t at = <uint32_t>hash_of(member.ptr, member.size) & gathered.mask
+    while gathered.buckets[at] and not is_same(&gathered.members[gathered.buckets[at] - 1], member):
         at = at + 1 & gathered.mask
     return at
 
 
-cdef void gather(Packed* values, int count) noexcept nogil:
+cdef void gather(PackedReader* values, int count) noexcept nogil:
     """Fill the temporary set with the members of some sets."""
-    cdef Packed left
+    cdef PackedReader left
     cdef uint32_t size = 16, total = 0, place
     cdef int at
     for at in range(count):
         total += values[at].count
     while size < 2 * total:
         size *= 2
-    memset(gathered.places, 0, size * sizeof(uint16_t))
+    memset(gathered.buckets, 0, size * sizeof(uint16_t))
     gathered.mask, gathered.count = size - 1, 0
     for at in range(count):
         left = values[at]
         while left.count:
-            next_text(&left, &gathered.members[gathered.count])
-            place = place_in_gathered(&gathered.members[gathered.count])
-            if not gathered.places[place]:
+            next_string(&left, &gathered.members[gathered.count])
+            place = member_bucket(&gathered.members[gathered.count])
+            if not gathered.buckets[place]:
                 gathered.count += 1
-                gathered.places[place] = <uint16_t>gathered.count
+                gathered.buckets[place] = <uint16_t>gathered.count
 
 
-cdef int strain(int count, bint wanted) noexcept nogil:
+cdef int filter_members(int count, bint wanted) noexcept nogil:
     """Keep the chosen members that are (`wanted`) or are not in the temporary set. Return their number."""
     cdef int at, kept = 0
     for at in range(count):
-        if (gathered.places[place_in_gathered(&chosen_members[at])] != 0) == wanted:
+        if (gathered.buckets[member_bucket(&chosen_members[at])] != 0) == wanted:
             chosen_members[kept] = chosen_members[at]
             kept += 1
     return kept
@@ -74,39 +74,39 @@ cdef bint sort_integers(Engine engine, Argument* members, int count) except -1:
     """Sort members numerically if Redis would store them as an intset. Return whether it would."""
     cdef int at
     for at in range(count):
-        if not to_int64(members[at].at, members[at].size, &numbered[at].number):
+        if not to_int64(members[at].ptr, members[at].size, &numbered[at].number):
             return False
-        numbered[at].text = members[at]
+        numbered[at].string = members[at]
     if count > engine.core.server.packing.set_max_intset_entries:
         return False
     qsort(numbered, count, sizeof(Numbered), by_number)
     for at in range(count):
-        members[at] = numbered[at].text
+        members[at] = numbered[at].string
     return True
 
 
-cdef int answer_members(Engine engine, Argument* members, int count, Output* out) except -1:
+cdef int reply_members(Engine engine, Argument* members, int count, OutputBuffer* out) except -1:
     """Reply with a set."""
     cdef int at
     sort_integers(engine, members, count)
     add_number(out, c"~" if engine.resp3 else c"*", count)
     for at in range(count):
-        add_bulk(out, members[at].at, members[at].size)
+        add_bulk(out, members[at].ptr, members[at].size)
     return 0
 
 
-cdef int answer_set(Engine engine, Packed* value, Output* out) except -1:
+cdef int reply_intset(Engine engine, PackedReader* value, OutputBuffer* out) except -1:
     """Reply with a set of integers, which Redis keeps sorted."""
     cdef int count = 0
     while value.count:
-        next_text(value, &chosen_members[count])
+        next_string(value, &chosen_members[count])
         count += 1
-    return answer_members(engine, chosen_members, count, out)
+    return reply_members(engine, chosen_members, count, out)
 
 
-cdef int combine(Engine engine, int op, Packed* values, int count, Argument** members) except -1:
+cdef int combine(Engine engine, int op, PackedReader* values, int count, Argument** members) except -1:
     """Compute a union, intersection or difference. Point `members` to the result and return its size."""
-    cdef Packed left
+    cdef PackedReader left
     cdef int at, first = 0, found = 0
     members[0] = chosen_members
     if op in (SUNION, SUNIONSTORE):
@@ -119,29 +119,29 @@ cdef int combine(Engine engine, int op, Packed* values, int count, Argument** me
                 first = at
     left = values[first]
     while left.count:
-        next_text(&left, &chosen_members[found])
+        next_string(&left, &chosen_members[found])
         found += 1
     if op in (SDIFF, SDIFFSTORE):
         gather(&values[1], count - 1)
-        return strain(found, False)
+        return filter_members(found, False)
     if op == SINTERSTORE:
         sort_integers(engine, chosen_members, found)
     for at in range(count):
         if at != first and found:
             gather(&values[at], 1)
-            found = strain(found, True)
+            found = filter_members(found, True)
     return found
 
 
-cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several sets. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count, first = 1, at
     cdef int64_t most = 0, keys
-    cdef Found[SETS_MAX_COUNT] found
-    cdef Packed[SETS_MAX_COUNT] values
-    cdef Found target
+    cdef KeyLookup[SETS_MAX_COUNT] found
+    cdef PackedReader[SETS_MAX_COUNT] values
+    cdef KeyLookup target
     cdef Argument* members
-    cdef Making made
+    cdef PackedBuilder made
     cdef bint long = False
     if op == SMOVE:
         return move_member(engine, request, a, out)
@@ -149,10 +149,10 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out)
         first = 2
     elif op == SINTERCARD:
         first = 2
-        if count < 3 or not to_int64(a[1].at, a[1].size, &keys) or not 0 < keys <= count - 2:
+        if count < 3 or not to_int64(a[1].ptr, a[1].size, &keys) or not 0 < keys <= count - 2:
             return False
         if keys == count - 4 and is_word(&a[count - 2], b"LIMIT", 5):
-            if not to_int64(a[count - 1].at, a[count - 1].size, &most) or most < 0:
+            if not to_int64(a[count - 1].ptr, a[count - 1].size, &most) or most < 0:
                 return False
         elif keys != count - 2:
             return False
@@ -161,7 +161,7 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out)
     if not 0 < count <= SETS_MAX_COUNT:
         return False
     for at in range(count):
-        if not look(engine, &a[first + at], &found[at]):
+        if not lookup_key(engine, &a[first + at], &found[at]):
             return False
         values[at].count = 0
         if found[at].record != NULL and found[at].record.value_size == OBJECT:
@@ -169,22 +169,22 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out)
         elif found[at].record != NULL and not open_record(found[at].record, SET_CODE, &values[at]):
             return False
     if long:
-        return combine_long(engine, request, a, found, count, most, out)
+        return combine_large(engine, request, a, found, count, most, out)
     keys = count
     count = combine(engine, op, values, count, &members)
     if op == SINTERCARD:
         add_number(out, c":", min(<int64_t>count, most) if most else count)
     elif first == 1:
-        answer_members(engine, members, count, out)
+        reply_members(engine, members, count, out)
     else:
-        if is_awaited(engine, &a[1]) or not look(engine, &a[1], &target):
+        if has_blocked_client(engine, &a[1]) or not lookup_key(engine, &a[1], &target):
             return False
         begin_empty(&made, engine.core.scratch)
         for at in range(count):
             if not splice(&made, made.size, 0, &members[at]):
                 return False
         made.count = count
-        if not fits(&made, SET_CODE) or (not count and target.record != NULL and not may_remove(engine)):
+        if not fits(&made, SET_CODE) or (not count and target.record != NULL and not can_delete(engine)):
             return False
         add_number(out, c":", count)
     for at in range(<int>keys):
@@ -192,55 +192,55 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, Output* out)
     if op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE):
         # Overwriting the destination also clears its TTL.
         target.deadline = 0
-        put_back(engine, &target, &made, SET_CODE)
+        store_packed(engine, &target, &made, SET_CODE)
     return True
 
 
-cdef bint move_member(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``SMOVE source destination member``."""
-    cdef Found source, target
-    cdef Packed value, other, left
-    cdef Making rest, made
+    cdef KeyLookup source, target
+    cdef PackedReader value, other, left
+    cdef PackedBuilder rest, made
     cdef Argument found
     cdef bint moves, is_new = False
-    if request.count != 4 or not look(engine, &a[1], &source) or not look(engine, &a[2], &target):
+    if request.count != 4 or not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target):
         return False
     if source.record == NULL:
         engine.table.misses += 1
         add(out, b":0\r\n", 4)
         return True
     if source.record.value_size == OBJECT:
-        return move_long_member(engine, &source, &target, &a[3], out)
+        return move_large_member(engine, &source, &target, &a[3], out)
     if not open_record(source.record, SET_CODE, &value):
         return False
     if target.record != NULL and not open_record(target.record, SET_CODE, &other):
         return False
     begin_with(&rest, engine.core.scratch, &value)
     view(&rest, &left)
-    moves = find_text(&left, &a[3], 1, &found)
+    moves = find_string(&left, &a[3], 1, &found)
     add_number(out, c":", moves)
     moves = moves and source.record != target.record
     if moves:
-        take_from_set(&rest, &left, &found)
+        remove_from_set(&rest, &left, &found)
         view(&rest, &left)
-        if not may_remove(engine) if not rest.count else any_word(&value) and not any_word(&left):
+        if not can_delete(engine) if not rest.count else has_non_integer(&value) and not has_non_integer(&left):
             # Either the source is deleted and needs a tombstone; or only integers remain, and a packed set cannot record that it is
             # not an intset.
             return False
         if target.record == NULL:
-            begin_empty(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES)
+            begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
         else:
-            begin_with(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES, &other)
+            begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
         view(&made, &left)
-        is_new = not find_text(&left, &a[3], 1, &found)
+        is_new = not find_string(&left, &a[3], 1, &found)
         made.count += is_new
         if is_new and not (splice(&made, made.size, 0, &a[3]) and fits(&made, SET_CODE)):
             return False
-    engine.count_look(source.record)
+    engine.count_lookup(source.record)
     if source.record != target.record:
-        engine.count_look(target.record)
+        engine.count_lookup(target.record)
     if moves:
-        put_back(engine, &source, &rest, SET_CODE)
+        store_packed(engine, &source, &rest, SET_CODE)
         if is_new:
-            put_back(engine, &target, &made, SET_CODE)
+            store_packed(engine, &target, &made, SET_CODE)
     return True

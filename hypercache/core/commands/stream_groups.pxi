@@ -1,6 +1,6 @@
 # Stream consumer groups and pending entries. `hypercache.resp.commands.streams.groups` is the Python equivalent.
 
-cdef bint settle_entry(object group, tuple entry) except -1:
+cdef bint remove_pending(object group, tuple entry) except -1:
     """Remove an entry from the pending lists of a group and its consumer. Return whether it was pending."""
     pending = (<dict>group.pending).get(entry)
     if pending is None:
@@ -37,7 +37,7 @@ cdef int deliver(object value, object group, bytes name, list found, int64_t now
         elif value.added:
             group.entries_read = value.place_of(entry)
         group.last_id = entry
-        settle_entry(group, entry)
+        remove_pending(group, entry)
         pending = Pending(name, now, 1)
         put_pending(group.pending, entry, pending)
         put_pending(consumer.pending, entry, pending)
@@ -50,11 +50,11 @@ cdef tuple row_of(object value, tuple entry):
     return (<list>value.nodes[number].rows)[at] if find_entry(value, entry, &number, &at) else None
 
 
-cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run XPENDING, XCLAIM or XAUTOCLAIM. Return False, with nothing changed, to fall back to Python."""
     cdef size_t replies = out.size
     cdef bint done
-    group = (<dict>value.groups).get(text_of(&a[2])) if request.count > 2 else None
+    group = (<dict>value.groups).get(bytes_of(&a[2])) if request.count > 2 else None
     if group is None:
         return False
     if request.op != XPENDING:
@@ -71,7 +71,7 @@ cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* rec
     return True
 
 
-cdef bint sum_pending(object group, Output* out) except -1:
+cdef bint sum_pending(object group, OutputBuffer* out) except -1:
     """Run ``XPENDING key group``."""
     cdef char[NUMBER_MAX_BYTES] digits
     cdef list names
@@ -86,22 +86,22 @@ cdef bint sum_pending(object group, Output* out) except -1:
     for name in names:
         add(out, b"*2\r\n", 4)
         add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-        add_bulk(out, digits, number_text(len(<dict>(<dict>group.consumers)[name].pending), digits))
+        add_bulk(out, digits, format_int64(len(<dict>(<dict>group.consumers)[name].pending), digits))
     return True
 
 
-cdef bint list_pending(Engine engine, Request* request, Argument* a, object group, Output* out) except -1:
+cdef bint list_pending(Engine engine, Request* request, Argument* a, object group, OutputBuffer* out) except -1:
     """Run ``XPENDING key group first last count [consumer]``."""
     cdef int64_t most = 0, elapsed
     cdef list found = []
     pending = group.pending
-    if not 6 <= request.count <= 7 or not to_int64(a[5].at, a[5].size, &most) or most <= 0:
+    if not 6 <= request.count <= 7 or not to_int64(a[5].ptr, a[5].size, &most) or most <= 0:
         return False
-    first, last = id_in(&a[3]), id_in(&a[4])
+    first, last = parse_full_id(&a[3]), parse_full_id(&a[4])
     if first is None or last is None:
         return False
     if request.count == 7:
-        consumer = (<dict>group.consumers).get(text_of(&a[6]))
+        consumer = (<dict>group.consumers).get(bytes_of(&a[6]))
         if consumer is None:
             return False
         pending = consumer.pending
@@ -121,34 +121,34 @@ cdef bint list_pending(Engine engine, Request* request, Argument* a, object grou
     return True
 
 
-cdef int take_over(object group, tuple entry, object pending, bytes name, int64_t now, bint counts) except -1:
+cdef int transfer_pending(object group, tuple entry, object pending, bytes name, int64_t now, bint counts) except -1:
     """Transfer a pending entry to a consumer, or renew it if that consumer already has it."""
     count = pending.count + counts
     consumer = group.consumer(name, now)
     if pending.consumer == name:
         pending.time_ms, pending.count = now, count
         return 0
-    settle_entry(group, entry)
+    remove_pending(group, entry)
     pending = Pending(name, now, count)
     put_pending(group.pending, entry, pending)
     return put_pending(consumer.pending, entry, pending)
 
 
-cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, object value, object group, Output* out) except -1:
+cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, object value, object group, OutputBuffer* out) except -1:
     """Run ``XCLAIM key group consumer idle-milliseconds id … [JUSTID]`` or ``XAUTOCLAIM … first [COUNT count] [JUSTID]``."""
     cdef int count = request.count, at = 5
     cdef int64_t idle = 0, most = 100, now = engine.table.now, tried = 0
     cdef bint just_ids, searches = request.op == XAUTOCLAIM, touched = False
     cdef list found = [], gone = [], by = None
     cdef tuple behind = ZERO
-    if count < 6 or not to_int64(a[4].at, a[4].size, &idle):
+    if count < 6 or not to_int64(a[4].ptr, a[4].size, &idle):
         return False
     just_ids = is_word(&a[count - 1], b"JUSTID", 6)
     count -= just_ids
     if searches:
-        first = read_id(&a[5]) or (ZERO if a[5].size == 1 and a[5].at[0] == c"-" else None)
+        first = read_id(&a[5]) or (ZERO if a[5].size == 1 and a[5].ptr[0] == c"-" else None)
         if count == 8:
-            if not is_word(&a[6], b"COUNT", 5) or not to_int64(a[7].at, a[7].size, &most) or not 0 < most < 1 << 30:
+            if not is_word(&a[6], b"COUNT", 5) or not to_int64(a[7].ptr, a[7].size, &most) or not 0 < most < 1 << 30:
                 return False
         elif count != 6:
             return False
@@ -158,7 +158,7 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
     else:
         ids = []
         while at < count:
-            entry = id_in(&a[at])
+            entry = parse_full_id(&a[at])
             if entry is None or a[at].size == 1:
                 return False
             ids.append(entry)
@@ -166,7 +166,7 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
         if len(set(ids)) < len(ids):
             # Python applies the output limit.
             return False
-    name = text_of(&a[3])
+    name = bytes_of(&a[3])
     for entry in ids:
         if searches and (tried == 10 * most or len(found) + len(gone) == most):
             behind = entry
@@ -174,41 +174,41 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
         tried += 1
         row, pending = row_of(value, entry), (<dict>group.pending).get(entry)
         if row is None:
-            if settle_entry(group, entry):
+            if remove_pending(group, entry):
                 touched = True
                 gone.append(entry)
         elif pending is not None and (idle <= 0 or now - <int64_t>pending.time_ms >= idle):
-            take_over(group, entry, pending, name, now, not just_ids)
+            transfer_pending(group, entry, pending, name, now, not just_ids)
             touched = True
             found.append((entry, row))
     engine.table.hits += 1
     if touched:
         if engine.table.dirty is not None:
             by = [b"hypercache.at", b"%d" % now, *engine.list_of(request)]
-        take_back(engine, &a[1], request.slot, request.hashed, record, value, by)
+        commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, by)
     else:
         engine.table.count_use(record)
     if searches:
         add(out, b"*3\r\n", 4)
         add_id(out, behind)
     if just_ids:
-        answer_ids([entry for entry, _ in found], out)
+        reply_ids([entry for entry, _ in found], out)
     else:
-        answer_rows(found, out)
+        reply_stream_entries(found, out)
     if searches:
-        answer_ids(gone, out)
+        reply_ids(gone, out)
     return True
 
 
-cdef int answer_ids(list ids, Output* out) except -1:
+cdef int reply_ids(list ids, OutputBuffer* out) except -1:
     add_number(out, c"*", len(ids))
     for entry in ids:
         add_id(out, entry)
     return 0
 
 
-cdef bint read_again(
-    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t most, Output* out
+cdef bint redeliver(
+    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t most, OutputBuffer* out
 ) except -1:
     """Run XREADGROUP with an id: redeliver a consumer's unacknowledged entries."""
     cdef int64_t now = engine.table.now
@@ -216,20 +216,20 @@ cdef bint read_again(
     after = read_id(key + 1)
     if after is None or after[1] == LAST[1]:
         return False
-    name = text_of(who + 1)
+    name = bytes_of(who + 1)
     pending = group.consumer(name, now).pending
     for entry in pending.within((after[0], after[1] + 1)):
         found.append(entry)
         if len(found) == most:
             break
     if engine.table.dirty is not None:
-        by = [b"hypercache.at", b"%d" % now, b"xreadgroup", b"group", text_of(who), name]
-        by += [b"count", b"%d" % most, b"streams", text_of(key), b"%d-%d" % after]
+        by = [b"hypercache.at", b"%d" % now, b"xreadgroup", b"group", bytes_of(who), name]
+        by += [b"count", b"%d" % most, b"streams", bytes_of(key), b"%d-%d" % after]
     if engine.resp3:
         add(out, b"%1\r\n", 4)
     else:
         add(out, b"*1\r\n*2\r\n", 8)
-    add_bulk(out, key.at, key.size)
+    add_bulk(out, key.ptr, key.size)
     add_number(out, c"*", len(found))
     for entry in found:
         row = row_of(value, entry)
@@ -245,7 +245,7 @@ cdef bint read_again(
         each = (<dict>pending)[entry]
         each.time_ms = now
         each.count += 1
-        answer_row(entry, row, out)
+        reply_stream_entry(entry, row, out)
     engine.table.hits += 1
-    take_back(engine, key, request.slot, request.hashed, record, value, by)
+    commit_in_place(engine, key, request.slot, request.hashed, record, value, by)
     return True

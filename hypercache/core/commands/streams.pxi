@@ -8,45 +8,45 @@ cdef int64_t ROW_BYTES = ENTRY_BYTES
 cdef int64_t DELIVERY_BYTES = PENDING_BYTES
 
 
-cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+cdef inline bint run_on_stream(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run a stream command. Return False, with nothing changed, to fall back to Python."""
     if request.op == XADD:
         return not engine.table.copies and append_entry(engine, request, a, record, value, out)
     if request.op in (XDEL, XACK, XTRIM):
-        return not engine.table.copies and shorten(engine, request, a, record, value, out)
+        return not engine.table.copies and run_stream_removal(engine, request, a, record, value, out)
     if request.op in (XPENDING, XCLAIM, XAUTOCLAIM):
         return not engine.table.copies and run_on_group(engine, request, a, record, value, out)
     if request.op == XLEN:
         if request.count != 2:
             return False
         add_number(out, c":", len(value))
-    elif not answer_entries(request, a, value, out):
+    elif not run_xrange(request, a, value, out):
         return False
     engine.table.hits += 1
     engine.table.count_use(record)
     return True
 
 
-cdef int add_id(Output* out, tuple entry) except -1:
+cdef int add_id(OutputBuffer* out, tuple entry) except -1:
     """Add an id as a bulk string."""
     cdef char[ID_MAX_BYTES] text
-    cdef int size = unsigned_text(entry[0], text)
+    cdef int size = format_uint64(entry[0], text)
     text[size] = c"-"
-    size += 1 + unsigned_text(entry[1], text + size + 1)
+    size += 1 + format_uint64(entry[1], text + size + 1)
     return add_bulk(out, text, size)
 
 
-cdef inline int unsigned_text(uint64_t number, char* text) noexcept nogil:
+cdef inline int format_uint64(uint64_t number, char* text) noexcept nogil:
     """Write an unsigned 64-bit number in decimal and return its length."""
     cdef int size = 0
-    if number > <uint64_t>INT64_MOST:
-        size = number_text(<int64_t>(number // 10), text)
+    if number > <uint64_t>MAX_INT64:
+        size = format_int64(<int64_t>(number // 10), text)
         text[size] = <char>(c"0" + number % 10)
         return size + 1
-    return number_text(<int64_t>number, text)
+    return format_int64(<int64_t>number, text)
 
 
-cdef int64_t stream_weight(object value) except -1:
+cdef int64_t stream_memory(object value) except -1:
     """Compute `Stream.size`."""
     cdef int64_t size = <int64_t>value._bytes + STREAM_BYTES
     for group in (<dict>value.groups).values():
@@ -69,7 +69,7 @@ cdef int add_row(object value, tuple entry, tuple row, object packing) except -1
     node.added += 1
     node.size += packed + 2 * len(row) + 8
     value._count += 1
-    value._bytes += ROW_BYTES + len(row) * _TEXT_BYTES + packed
+    value._bytes += ROW_BYTES + len(row) * _STRING_BYTES + packed
     value.added += 1
     value.last_id = entry
     return 0
@@ -77,7 +77,7 @@ cdef int add_row(object value, tuple entry, tuple row, object packing) except -1
 
 cdef struct Trim:
     # The maximum length (-1: none), the minimum id (NULL: none), and whether only whole nodes are removed.
-    int64_t most
+    int64_t maximum
     Argument* lowest
     bint inexact
 
@@ -85,37 +85,37 @@ cdef struct Trim:
 cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
     """Parse an optional ``MAXLEN|MINID [=|~] threshold``. Return the next argument's index, or -1 to fall back to Python."""
     cdef bint by_id = at + 1 < count and is_word(&a[at], b"MINID", 5)
-    trim.most, trim.lowest, trim.inexact = -1, NULL, False
+    trim.maximum, trim.lowest, trim.inexact = -1, NULL, False
     if not by_id and not (at + 1 < count and is_word(&a[at], b"MAXLEN", 6)):
         return at
     at += 1
-    if at + 1 < count and a[at].size == 1 and a[at].at[0] in (c"~", c"="):
-        trim.inexact = a[at].at[0] == c"~"
+    if at + 1 < count and a[at].size == 1 and a[at].ptr[0] in (c"~", c"="):
+        trim.inexact = a[at].ptr[0] == c"~"
         at += 1
     if by_id:
         trim.lowest = &a[at]
         return at + 1 if read_id(&a[at]) is not None else -1
-    return at + 1 if to_int64(a[at].at, a[at].size, &trim.most) and trim.most >= 0 else -1
+    return at + 1 if to_int64(a[at].ptr, a[at].size, &trim.maximum) and trim.maximum >= 0 else -1
 
 
 cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
     """Trim as `hypercache.resp.commands.streams.entries.Trim.apply` does, with a fast path for when nothing is removed."""
     cdef int64_t limit = 0
     cdef list ids
-    if (trim.most < 0 and trim.lowest == NULL) or not value.nodes:
+    if (trim.maximum < 0 and trim.lowest == NULL) or not value.nodes:
         return 0
     ids = (<list>value.nodes)[0].ids
     lowest = None if trim.lowest == NULL else read_id(trim.lowest)
-    if lowest is None and len(value) - (len(ids) if trim.inexact else 1) < trim.most:
+    if lowest is None and len(value) - (len(ids) if trim.inexact else 1) < trim.maximum:
         return 0
     if lowest is not None and not ids[len(ids) - 1 if trim.inexact else 0] < lowest:
         return 0
     if trim.inexact:
         limit = trim_limit(engine.core.server.packing)
-    return value.trim(trim.most if lowest is None else None, lowest, whole_nodes=trim.inexact, limit=limit)
+    return value.trim(trim.maximum if lowest is None else None, lowest, whole_nodes=trim.inexact, limit=limit)
 
 
-cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on an existing stream."""
     cdef Table table = engine.table
     cdef int count = request.count, at, place
@@ -123,10 +123,10 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
     cdef uint64_t milliseconds = table.now
     cdef list command, row = []
     at = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
-    if at < 0 or at + 2 >= count or (count - at) % 2 == 0 or is_awaited(engine, &a[1]):
+    if at < 0 or at + 2 >= count or (count - at) % 2 == 0 or has_blocked_client(engine, &a[1]):
         return False
     last = value.last_id
-    if a[at].size != 1 or a[at].at[0] != c"*":
+    if a[at].size != 1 or a[at].ptr[0] != c"*":
         entry = read_id(&a[at])
         if entry is None or not entry > last:
             return False
@@ -137,17 +137,17 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
     else:
         return False
     for place in range(at + 1, count):
-        row.append(engine.reader.text_of(&a[place]))
+        row.append(engine.reader.bytes_of(&a[place]))
     add_row(value, entry, tuple(row), engine.core.server.packing)
     trimmed = apply_trim(engine, &trim, value)
     table.hits += 1
     command = None
     if table.dirty is not None:
         # Replicate with the assigned id.
-        command = [b"xadd", text_of(&a[1]), b"%d-%d" % entry, *row]
+        command = [b"xadd", bytes_of(&a[1]), b"%d-%d" % entry, *row]
         if trimmed:
             command[2:2] = [b"maxlen", b"%d" % len(value)]
-    take_back(engine, &a[1], request.slot, request.hashed, record, value, command)
+    commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, command)
     add_id(out, entry)
     return True
 
@@ -177,7 +177,7 @@ cdef bint delete_entry(object value, tuple entry) except -1:
         return False
     node = (<list>value.nodes)[number]
     row = (<list>node.rows).pop(at)
-    taken = ROW_BYTES + len(<tuple>row) * _TEXT_BYTES
+    taken = ROW_BYTES + len(<tuple>row) * _STRING_BYTES
     for text in <tuple>row:
         taken += PyBytes_GET_SIZE(text)
     value._bytes -= taken
@@ -190,7 +190,7 @@ cdef bint delete_entry(object value, tuple entry) except -1:
     return True
 
 
-cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, object value, Output* out) except -1:
+cdef bint run_stream_removal(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN|MINID [=|~] threshold``."""
     cdef int op = request.op, at = 3 if op == XACK else 2
     cdef int64_t gone = 0
@@ -205,7 +205,7 @@ cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, 
         gone = apply_trim(engine, &trim, value)
     else:
         while at < request.count:
-            entry = id_in(&a[at])
+            entry = parse_full_id(&a[at])
             if entry is None or a[at].size == 1:
                 return False
             ids.append(entry)
@@ -214,15 +214,15 @@ cdef bint shorten(Engine engine, Request* request, Argument* a, Record* record, 
             for entry in ids:
                 gone += delete_entry(value, entry)
         else:
-            group = (<dict>value.groups).get(text_of(&a[2]))
+            group = (<dict>value.groups).get(bytes_of(&a[2]))
             if group is not None:
                 for entry in ids:
-                    gone += settle_entry(group, entry)
+                    gone += remove_pending(group, entry)
     engine.table.hits += 1
     if gone:
         if engine.table.dirty is not None:
-            by = [b"xtrim", text_of(&a[1]), b"maxlen", b"%d" % len(value)] if op == XTRIM else engine.list_of(request)
-        take_back(engine, &a[1], request.slot, request.hashed, record, value, by)
+            by = [b"xtrim", bytes_of(&a[1]), b"maxlen", b"%d" % len(value)] if op == XTRIM else engine.list_of(request)
+        commit_in_place(engine, &a[1], request.slot, request.hashed, record, value, by)
     else:
         engine.table.count_use(record)
     add_number(out, c":", gone)
@@ -234,7 +234,7 @@ cdef bint names_one_stream(Request* request, Argument* a) noexcept nogil:
     return request.count >= 4 and is_word(&a[request.count - 3], b"STREAMS", 7)
 
 
-cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XREAD`` or ``XREADGROUP GROUP group consumer`` with ``[COUNT count] [BLOCK milliseconds] STREAMS key id``."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count, at = 4 if op == XREADGROUP else 1, place
@@ -247,16 +247,16 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out)
     if not names_one_stream(request, a) or (op == XREADGROUP and (count < 7 or not is_word(&a[1], b"GROUP", 5))):
         return False
     while at < count - 3:
-        if at + 1 < count - 3 and is_word(&a[at], b"COUNT", 5) and to_int64(a[at + 1].at, a[at + 1].size, &most) and most > 0:
+        if at + 1 < count - 3 and is_word(&a[at], b"COUNT", 5) and to_int64(a[at + 1].ptr, a[at + 1].size, &most) and most > 0:
             at += 2
         elif (
-            at + 1 < count - 3 and is_word(&a[at], b"BLOCK", 5) and to_int64(a[at + 1].at, a[at + 1].size, &milliseconds) and milliseconds >= 0
+            at + 1 < count - 3 and is_word(&a[at], b"BLOCK", 5) and to_int64(a[at + 1].ptr, a[at + 1].size, &milliseconds) and milliseconds >= 0
         ):
             waits = True
             at += 2
         else:
             return False
-    is_new = a[count - 1].size == 1 and a[count - 1].at[0] == c">"
+    is_new = a[count - 1].size == 1 and a[count - 1].ptr[0] == c">"
     if is_new and op == XREAD:
         return False
     one.first += count - 3
@@ -270,13 +270,13 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out)
         if after is None:
             return False
     else:
-        group = (<dict>value.groups).get(text_of(&a[2]))
+        group = (<dict>value.groups).get(bytes_of(&a[2]))
         if group is None:
             return False
         if not is_new:
-            return not waits and read_again(engine, &one, &a[2], key, record, value, group, most, out)
+            return not waits and redeliver(engine, &one, &a[2], key, record, value, group, most, out)
         after = group.last_id
-    found = rows_behind(value, after, most)
+    found = entries_after(value, after, most)
     if not found and waits:
         return False
     table.hits += 1
@@ -288,32 +288,32 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, Output* out)
             add(out, b"*-1\r\n", 5)
         return True
     if op == XREADGROUP:
-        deliver(value, group, text_of(&a[3]), found, table.now)
+        deliver(value, group, bytes_of(&a[3]), found, table.now)
         by = None
         if table.dirty is not None:
-            by = [b"hypercache.at", b"%d" % table.now, b"xreadgroup", b"group", text_of(&a[2]), text_of(&a[3])]
-            by += [b"count", b"%d" % most, b"streams", text_of(key), b">"]
-        take_back(engine, key, request.slot, request.hashed, record, value, by)
+            by = [b"hypercache.at", b"%d" % table.now, b"xreadgroup", b"group", bytes_of(&a[2]), bytes_of(&a[3])]
+            by += [b"count", b"%d" % most, b"streams", bytes_of(key), b">"]
+        commit_in_place(engine, key, request.slot, request.hashed, record, value, by)
     else:
         table.count_use(record)
     if engine.resp3:
         add(out, b"%1\r\n", 4)
     else:
         add(out, b"*1\r\n*2\r\n", 8)
-    add_bulk(out, key.at, key.size)
-    answer_rows(found, out)
+    add_bulk(out, key.ptr, key.size)
+    reply_stream_entries(found, out)
     return True
 
 
 cdef object read_id(Argument* text):
     """Parse a full id or just milliseconds. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0
-    if to_int64(text.at, text.size, &milliseconds) and milliseconds >= 0:
+    if to_int64(text.ptr, text.size, &milliseconds) and milliseconds >= 0:
         return milliseconds, 0
-    return None if text.size == 1 else id_in(text)
+    return None if text.size == 1 else parse_full_id(text)
 
 
-cdef list rows_behind(object value, tuple after, int64_t most):
+cdef list entries_after(object value, tuple after, int64_t most):
     """Return the entries after an id, up to a maximum (0: no limit)."""
     cdef list nodes = value.nodes, ids, found = []
     cdef Py_ssize_t low = 0, high = len(nodes), middle, at
@@ -334,14 +334,14 @@ cdef list rows_behind(object value, tuple after, int64_t most):
     return found
 
 
-cdef int answer_rows(list found, Output* out) except -1:
+cdef int reply_stream_entries(list found, OutputBuffer* out) except -1:
     add_number(out, c"*", len(found))
     for entry, row in found:
-        answer_row(entry, row, out)
+        reply_stream_entry(entry, row, out)
     return 0
 
 
-cdef int answer_row(tuple entry, tuple row, Output* out) except -1:
+cdef int reply_stream_entry(tuple entry, tuple row, OutputBuffer* out) except -1:
     add(out, b"*2\r\n", 4)
     add_id(out, entry)
     add_number(out, c"*", len(row))
@@ -350,31 +350,31 @@ cdef int answer_row(tuple entry, tuple row, Output* out) except -1:
     return 0
 
 
-cdef bint answer_entries(Request* request, Argument* a, object value, Output* out) except -1:
+cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
     """Run ``XRANGE key first last [COUNT count]`` or XREVRANGE, with ``-``, ``+`` or full ids."""
     cdef int count = request.count
     cdef int64_t most = 0
     cdef bint reverse = request.op == XREVRANGE
-    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].at, a[5].size, &most) or most <= 0):
+    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &most) or most <= 0):
         return False
-    first = id_in(&a[3] if reverse else &a[2])
-    last = id_in(&a[2] if reverse else &a[3])
+    first = parse_full_id(&a[3] if reverse else &a[2])
+    last = parse_full_id(&a[2] if reverse else &a[3])
     if first is None or last is None:
         return False
     entries = value.range(first, last, most, reverse=reverse)
-    answer_rows(entries, out)
+    reply_stream_entries(entries, out)
     return True
 
 
-cdef object id_in(Argument* text):
+cdef object parse_full_id(Argument* text):
     """Parse a full id, ``-`` or ``+``. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0, number = 0
     cdef const char* dash
-    if text.size == 1 and text.at[0] in (c"-", c"+"):
-        return ZERO if text.at[0] == c"-" else LAST
-    dash = <const char*>memchr(text.at, c"-", text.size)
-    if dash == NULL or not to_int64(text.at, dash - text.at, &milliseconds):
+    if text.size == 1 and text.ptr[0] in (c"-", c"+"):
+        return ZERO if text.ptr[0] == c"-" else LAST
+    dash = <const char*>memchr(text.ptr, c"-", text.size)
+    if dash == NULL or not to_int64(text.ptr, dash - text.ptr, &milliseconds):
         return None
-    if not to_int64(dash + 1, text.at + text.size - dash - 1, &number) or milliseconds < 0 or number < 0:
+    if not to_int64(dash + 1, text.ptr + text.size - dash - 1, &number) or milliseconds < 0 or number < 0:
         return None
     return milliseconds, number

@@ -1,21 +1,21 @@
 # String commands, and the expiry and multi-key commands that work on any type.
 
 
-cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint read_string(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command that reads one key."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count
     cdef Record* record
     cdef int64_t deadline, first, last, size
     if op in (GETRANGE, SUBSTR):
-        if count != 4 or not to_int64(a[2].at, a[2].size, &first) or not to_int64(a[3].at, a[3].size, &last):
+        if count != 4 or not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
             return False
     elif count != 2:
         return False
     if not engine.find(request, &record):
         return False
     if op in (TTL, PTTL, EXPIRETIME, PEXPIRETIME):
-        engine.count_look(record)
+        engine.count_lookup(record)
         if record == NULL:
             add(out, b":-2\r\n", 5)
             return True
@@ -28,7 +28,7 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out)
         add_number(out, c":", deadline // 1000 + (deadline % 1000 >= 500) if op in (TTL, EXPIRETIME) else deadline)
         return True
     if record != NULL and record.value_size & PACKED:
-        return op == TYPE and answer_type(engine, record, out)
+        return op == TYPE and reply_type(engine, record, out)
     size = 0 if record == NULL else record.value_size
     if op in (GETRANGE, SUBSTR):
         if (first < 0 and last < 0 and first > last) or not size:
@@ -37,9 +37,9 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out)
             first = max(<int64_t>0, first + size) if first < 0 else first
             last = min(max(<int64_t>0, last + size) if last < 0 else last, size - 1)
             size = last - first + 1
-        if size > LONG_VALUE_BYTES:
+        if size > INLINE_MAX_BYTES:
             return False
-    engine.count_look(record)
+    engine.count_lookup(record)
     if op == TYPE:
         if record == NULL:
             add(out, b"+none\r\n", 7)
@@ -54,11 +54,11 @@ cdef bint read_string(Engine engine, Request* request, Argument* a, Output* out)
     if size <= 0:
         add(out, b"$0\r\n\r\n", 6)
     else:
-        add_bulk(out, value_at(record) + first, size)
+        add_bulk(out, value_ptr(record) + first, size)
     return True
 
 
-cdef bint change_string(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command that changes one key's string value."""
     cdef int op = request.op, count = request.count, size
     cdef Record* record
@@ -66,13 +66,13 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, Output* ou
     cdef char[NUMBER_MAX_BYTES + 40] text
     cdef Argument value
     if op in (SETEX, PSETEX):
-        if count != 4 or not to_int64(a[2].at, a[2].size, &number) or not 0 < number < SECONDS_MOST:
+        if count != 4 or not to_int64(a[2].ptr, a[2].size, &number) or not 0 < number < MAX_SECONDS:
             return False
         deadline = engine.table.now + (number * 1000 if op == SETEX else number)
         engine.set(&a[1], &a[3], deadline, request.slot, request.hashed)
         add(out, b"+OK\r\n", 5)
         return True
-    if count != (2 if op in (INCR, DECR) else 3) or (op in (INCRBY, DECRBY) and not to_int64(a[2].at, a[2].size, &by)):
+    if count != (2 if op in (INCR, DECR) else 3) or (op in (INCRBY, DECRBY) and not to_int64(a[2].ptr, a[2].size, &by)):
         return False
     if not engine.find(request, &record):
         return False
@@ -87,53 +87,53 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, Output* ou
         return False
     deadline = 0 if record == NULL else deadline_of(record)
     if op == GETSET:
-        if not engine.answer_value(record, out):
+        if not engine.reply_value(record, out):
             return False
         engine.set(&a[1], &a[2], 0, request.slot, request.hashed)
         return True
     if op == APPEND:
         return append_string(engine, request, a, record, deadline, out)
     if op == INCRBYFLOAT:
-        if not is_float(a[2].at, a[2].size) or (record != NULL and not is_float(value_at(record), record.value_size)):
+        if not is_float(a[2].ptr, a[2].size) or (record != NULL and not is_float(value_ptr(record), record.value_size)):
             return False
-        memcpy(text, a[2].at, a[2].size)
+        memcpy(text, a[2].ptr, a[2].size)
         text[a[2].size] = 0
         if record != NULL:
-            memcpy(engine.core.scratch, value_at(record), record.value_size)
+            memcpy(engine.core.scratch, value_ptr(record), record.value_size)
         engine.core.scratch[0 if record == NULL else record.value_size] = 0
         if record == NULL:
             memcpy(engine.core.scratch, b"0\0", 2)
         size = hc_add_floats(engine.core.scratch, text, engine.core.scratch + 64, 64)
         if not size:
             return False
-        value.at, value.size = engine.core.scratch + 64, size
+        value.ptr, value.size = engine.core.scratch + 64, size
         engine.set(&a[1], &value, deadline, request.slot, request.hashed)
-        add_bulk(out, value.at, value.size)
+        add_bulk(out, value.ptr, value.size)
         return True
-    if record != NULL and not to_int64(value_at(record), record.value_size, &number):
+    if record != NULL and not to_int64(value_ptr(record), record.value_size, &number):
         return False
     if op in (DECR, DECRBY):
-        if by == -INT64_MOST - 1:
+        if by == -MAX_INT64 - 1:
             return False
         by = -by
-    if (by > 0 and number > INT64_MOST - by) or (by < 0 and number < -INT64_MOST - 1 - by):
+    if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
         return False
     number += by
-    value.at, value.size = text, number_text(number, text)
+    value.ptr, value.size = text, format_int64(number, text)
     engine.set(&a[1], &value, deadline, request.slot, request.hashed)
     add_number(out, c":", number)
     return True
 
 
-cdef bint append_string(Engine engine, Request* request, Argument* a, Record* record, int64_t deadline, Output* out) except -1:
+cdef bint append_string(Engine engine, Request* request, Argument* a, Record* record, int64_t deadline, OutputBuffer* out) except -1:
     cdef size_t before = 0 if record == NULL else record.value_size
     cdef Argument value
     if before + a[2].size > min(<size_t>SCRATCH_BYTES, <size_t>engine.reader.length_max) or (engine.table.dirty is not None and before + a[2].size >= AMENDED_VALUE_BYTES):
         return False
     if record != NULL:
-        memcpy(engine.core.scratch, value_at(record), before)
-    memcpy(engine.core.scratch + before, a[2].at, a[2].size)
-    value.at, value.size = engine.core.scratch, before + a[2].size
+        memcpy(engine.core.scratch, value_ptr(record), before)
+    memcpy(engine.core.scratch + before, a[2].ptr, a[2].size)
+    value.ptr, value.size = engine.core.scratch, before + a[2].size
     engine.set(&a[1], &value, deadline, request.slot, request.hashed)
     add_number(out, c":", value.size)
     return True
@@ -151,7 +151,7 @@ cdef bint may_expire(Record* record, Argument* condition, int64_t deadline) noex
     return not held or deadline < held
 
 
-cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command that deletes a key or changes its expiry."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count
@@ -161,7 +161,7 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
     if table.dirty is not None:
         return False
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
-        if not 3 <= count <= 4 or not to_int64(a[2].at, a[2].size, &number) or not -SECONDS_MOST < number < SECONDS_MOST:
+        if not 3 <= count <= 4 or not to_int64(a[2].ptr, a[2].size, &number) or not -MAX_SECONDS < number < MAX_SECONDS:
             return False
         if count == 4 and not (is_word(&a[3], b"NX", 2) or is_word(&a[3], b"XX", 2) or is_word(&a[3], b"GT", 2) or is_word(&a[3], b"LT", 2)):
             return False
@@ -171,19 +171,19 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
     elif op == GETEX and count > 2:
         if count == 3 and is_word(&a[2], b"PERSIST", 7):
             deadline = 0
-        elif count != 4 or not deadline_in(engine, &a[2], &a[3], &deadline):
+        elif count != 4 or not parse_expiry(engine, &a[2], &a[3], &deadline):
             return False
     elif count != 2:
         return False
     if not engine.find(request, &record):
         return False
     if op in (GETEX, GETDEL):
-        if not engine.answer_value(record, out):
+        if not engine.reply_value(record, out):
             return False
         if record == NULL or (op == GETEX and (count == 2 or (not deadline and not record.key_size & EXPIRES))):
             return True
         if op == GETDEL:
-            table.remove(a[1].at, a[1].size, request.slot, request.hashed)
+            table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
             return True
     elif op == PERSIST:
         if record == NULL or not record.key_size & EXPIRES:
@@ -196,13 +196,13 @@ cdef bint end_key(Engine engine, Request* request, Argument* a, Output* out) exc
     else:
         add(out, b":1\r\n", 4)
         if deadline <= table.now:
-            table.remove(a[1].at, a[1].size, request.slot, request.hashed)
+            table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
             return True
     if deadline and deadline <= table.now:
-        table.remove(a[1].at, a[1].size, request.slot, request.hashed)
+        table.remove(a[1].ptr, a[1].size, request.slot, request.hashed)
         return True
     table.clock += 1
-    table.change_deadline(a[1].at, a[1].size, request.slot, request.hashed, deadline, table.clock, table.own)
+    table.change_deadline(a[1].ptr, a[1].size, request.slot, request.hashed, deadline, table.clock, table.own)
     return True
 
 
@@ -211,11 +211,11 @@ cdef bint has_repeats(Argument* a, int first, int count) except -1:
     cdef int at
     cdef set distinct = set()
     for at in range(first, count):
-        distinct.add(PyBytes_FromStringAndSize(a[at].at, a[at].size))
+        distinct.add(PyBytes_FromStringAndSize(a[at].ptr, a[at].size))
     return len(distinct) < count - first
 
 
-cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several keys."""
     cdef Table table = engine.table
     cdef int op = request.op, count = request.count, first = 1, some = 0, at, step = 2 if key_layout(op) == KEYS_PAIRS else 1
@@ -224,7 +224,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
     cdef Request keys[KEYS_COUNT]
     cdef Argument* key
     cdef Record* record
-    if step == 2 and (not count & 1 or not engine.has_room()):
+    if step == 2 and (not count & 1 or not engine.ensure_memory()):
         return False
     if op in (DEL, UNLINK) and table.dirty is not None and not table.alone:
         return False
@@ -235,7 +235,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
             if not engine.find(&keys[at], &record):
                 return False
             if op == MGET and record != NULL:
-                if not is_text(record):
+                if not is_string(record):
                     return False
                 size += len(value_of(record)) if record.value_size == OBJECT else record.value_size
             if op == MSETNX and record != NULL:
@@ -255,18 +255,18 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
             if step == 2:
                 engine.set(key, key + 1, 0, keys[at].slot, keys[at].hashed)
                 continue
-            record = table.find_in(keys[at].slot, keys[at].hashed, key.at, key.size)
+            record = table.find_in(keys[at].slot, keys[at].hashed, key.ptr, key.size)
             if op == MGET:
-                engine.answer_value(record, out)
+                engine.reply_value(record, out)
             elif op in (DEL, UNLINK):
                 if record != NULL:
                     number += 1
-                    table.remove(key.at, key.size, keys[at].slot, keys[at].hashed)
+                    table.remove(key.ptr, key.size, keys[at].slot, keys[at].hashed)
                     if table.dirty is not None:
                         table.clock += 1
-                        table.dirty[PyBytes_FromStringAndSize(key.at, key.size)] = 0
+                        table.dirty[PyBytes_FromStringAndSize(key.ptr, key.size)] = 0
             else:
-                engine.count_look(record)
+                engine.count_lookup(record)
                 number += record != NULL
                 if record != NULL and op == TOUCH:
                     table.count_use(record)
@@ -280,7 +280,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, Output* out)
     return True
 
 
-cdef bint set_with_options(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
     cdef int at = 3, condition = 0
     cdef bint answers = False, keeps = False, expires = False
@@ -295,7 +295,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, Output*
             answers = True
         elif is_word(&a[at], b"KEEPTTL", 7) and not expires:
             keeps = True
-        elif at + 1 < request.count and not keeps and not expires and deadline_in(engine, &a[at], &a[at + 1], &deadline):
+        elif at + 1 < request.count and not keeps and not expires and parse_expiry(engine, &a[at], &a[at + 1], &deadline):
             expires = True
             at += 1
         else:
@@ -304,13 +304,13 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, Output*
     if condition or answers or keeps:
         if not engine.find(request, &record):
             return False
-        if answers and record != NULL and not is_text(record):
+        if answers and record != NULL and not is_string(record):
             return False
     if answers:
-        engine.answer_value(record, out)
+        engine.reply_value(record, out)
     if (condition > 0 and record != NULL) or (condition < 0 and record == NULL):
         if not answers:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
         return True
     if keeps and record != NULL:
         deadline = deadline_of(record)
@@ -320,10 +320,10 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, Output*
     return True
 
 
-cdef bint deadline_in(Engine engine, Argument* unit, Argument* amount, int64_t* deadline) noexcept:
+cdef bint parse_expiry(Engine engine, Argument* unit, Argument* amount, int64_t* deadline) noexcept:
     """Parse an option such as ``EX 10``. Return False if it is invalid."""
     cdef int64_t number = 0
-    if not to_int64(amount.at, amount.size, &number) or not 0 < number < SECONDS_MOST:
+    if not to_int64(amount.ptr, amount.size, &number) or not 0 < number < MAX_SECONDS:
         return False
     if is_word(unit, b"EX", 2):
         deadline[0] = engine.table.now + number * 1000

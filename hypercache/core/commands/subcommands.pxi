@@ -24,19 +24,19 @@ cdef enum:
 cdef enum:
     TICK_MILLISECONDS = 64
 
-cdef tuple PART_NAMES = (
+cdef tuple SUBCOMMAND_NAMES = (
     "", "echo", "select", "client|id", "swapdb", "time", "spublish", "object|encoding", "object|refcount", "object|idletime", "object|freq",
     "xinfo|stream", "xinfo|groups", "xinfo|consumers",
     "xgroup|create", "xgroup|setid", "xgroup|destroy", "xgroup|createconsumer", "xgroup|delconsumer",
 )  # fmt: skip
 
 
-cdef bint run_part(Engine engine, int part, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_subcommand(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a subcommand. Return False, with nothing changed, to fall back to Python."""
-    if not engine.core.least[request.op] <= request.count <= engine.core.most[request.op]:
+    if not engine.core.minimum[request.op] <= request.count <= engine.core.maximum[request.op]:
         return False
     if part == ECHO:
-        add_bulk(out, a[1].at, a[1].size)
+        add_bulk(out, a[1].ptr, a[1].size)
         return True
     if part == SELECT:
         return select_store(engine, &a[1], out)
@@ -44,9 +44,9 @@ cdef bint run_part(Engine engine, int part, Request* request, Argument* a, Outpu
         add_number(out, c":", engine.session.client_id)
         return True
     if part == SWAPDB:
-        return exchange_stores(engine, a, out)
+        return run_swapdb(engine, a, out)
     if part == TIME:
-        tell_time(engine.core.server.microseconds(), out)
+        reply_time(engine.core.server.microseconds(), out)
         return True
     if part == SPUBLISH:
         return publish(engine, SHARD_KIND, request, a, out)
@@ -54,37 +54,37 @@ cdef bint run_part(Engine engine, int part, Request* request, Argument* a, Outpu
         return describe_value(engine, part, &a[2], out)
     if part >= XGROUP_CREATE:
         return change_groups(engine, part, request, a, out)
-    return tell_stream(engine, part, request, a, out)
+    return run_xinfo(engine, part, request, a, out)
 
 
-cdef int tell_time(int64_t microseconds, Output* out) except -1:
+cdef int reply_time(int64_t microseconds, OutputBuffer* out) except -1:
     add(out, b"*2\r\n", 4)
-    answer_digits(microseconds // 1000000, out)
-    return answer_digits(microseconds % 1000000, out)
+    reply_number_string(microseconds // 1000000, out)
+    return reply_number_string(microseconds % 1000000, out)
 
 
-cdef bint select_store(Engine engine, Argument* number, Output* out) except -1:
+cdef bint select_store(Engine engine, Argument* number, OutputBuffer* out) except -1:
     """Run SELECT for a numbered store that has no name of its own."""
     cdef int64_t index = 0
-    if engine.core.server.stores_by_number or not to_int64(number.at, number.size, &index) or index < 0:
+    if engine.core.server.stores_by_number or not to_int64(number.ptr, number.size, &index) or index < 0:
         return False
     store = engine.session.keyspace.by_index(index)
     if store is None:
         return False
     if store is not engine.store:
         engine.session.store = store
-        engine.see_store()
+        engine.refresh_store()
     add(out, b"+OK\r\n", 5)
     return True
 
 
-cdef bint exchange_stores(Engine engine, Argument* a, Output* out) except -1:
+cdef bint run_swapdb(Engine engine, Argument* a, OutputBuffer* out) except -1:
     """Run SWAPDB if both stores are accessed directly through their tables and no other node has keys."""
     cdef int64_t first = 0, second = 0
     keyspace, waiting = engine.session.keyspace, engine.core.server.waiting
     if engine.clustered or (engine.router is not None and not keyspace.alone):
         return False
-    if not to_int64(a[1].at, a[1].size, &first) or not to_int64(a[2].at, a[2].size, &second):
+    if not to_int64(a[1].ptr, a[1].size, &first) or not to_int64(a[2].ptr, a[2].size, &second):
         return False
     one, other = keyspace.by_index(first), keyspace.by_index(second)
     if one is None or other is None or not (<Table>one.table).direct or not (<Table>other.table).direct:
@@ -99,14 +99,14 @@ cdef bint exchange_stores(Engine engine, Argument* a, Output* out) except -1:
 
 # OBJECT
 
-cdef bint describe_value(Engine engine, int part, Argument* key, Output* out) except -1:
+cdef bint describe_value(Engine engine, int part, Argument* key, OutputBuffer* out) except -1:
     """Run ``OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key``."""
     cdef Table table = engine.table
-    cdef Found found
+    cdef KeyLookup found
     cdef int64_t number = 0, answer = 1
     if part == OBJECT_ENCODING:
-        return answer_encoding(engine, key, out)
-    if not look(engine, key, &found) or found.record == NULL or table.counts_uses != (part == OBJECT_FREQ):
+        return reply_encoding(engine, key, out)
+    if not lookup_key(engine, key, &found) or found.record == NULL or table.counts_uses != (part == OBJECT_FREQ):
         return False
     if part == OBJECT_FREQ:
         answer = table.uses(found.record)
@@ -115,7 +115,7 @@ cdef bint describe_value(Engine engine, int part, Argument* key, Output* out) ex
     elif engine.core.keyspace.maxmemory:
         # The result then depends on the eviction policy.
         return False
-    elif is_text(found.record) and found.record.value_size <= 4 and to_int64(value_at(found.record), found.record.value_size, &number):
+    elif is_string(found.record) and found.record.value_size <= 4 and to_int64(value_ptr(found.record), found.record.value_size, &number):
         # Redis shares the objects of small integers.
         answer = 0x7FFFFFFF if number >= 0 else 1
     table.hits += 1
@@ -123,7 +123,7 @@ cdef bint describe_value(Engine engine, int part, Argument* key, Output* out) ex
     return True
 
 
-cdef object stream_under(Engine engine, Request* request, Record** record):
+cdef object stream_at(Engine engine, Request* request, Record** record):
     """Return the stream at a subcommand's key, or None to fall back to Python."""
     cdef Request one = request[0]
     one.first += 1
@@ -135,122 +135,122 @@ cdef object stream_under(Engine engine, Request* request, Record** record):
 
 # XINFO
 
-cdef inline int add_fact(const char* name, Output* out) except -1:
+cdef inline int add_field_name(const char* name, OutputBuffer* out) except -1:
     return add_bulk(out, name, strlen(name))
 
 
-cdef inline int add_facts(Engine engine, int count, Output* out) except -1:
+cdef inline int add_map_header(Engine engine, int count, OutputBuffer* out) except -1:
     """Append the header of a map with `count` entries."""
     return add_number(out, c"%" if engine.resp3 else c"*", count if engine.resp3 else 2 * count)
 
 
-cdef int add_count(Engine engine, object number, Output* out) except -1:
+cdef int add_count(Engine engine, object number, OutputBuffer* out) except -1:
     """Reply with an entry count, which may exceed 63 bits, or nil if it is unknown."""
     cdef bytes text
     if number is None:
-        return engine.answer_nil(out)
+        return engine.reply_nil(out)
     text = b":%d\r\n" % number
     return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
 
 
-cdef bint tell_stream(Engine engine, int part, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_xinfo(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XINFO STREAM key``, ``XINFO GROUPS key`` or ``XINFO CONSUMERS key group``."""
     cdef Record* record = NULL
-    cdef object value = stream_under(engine, request, &record)
+    cdef object value = stream_at(engine, request, &record)
     cdef dict groups
     if value is None or (part == XINFO_STREAM and request.count != 3):
         return False
     groups = value.groups
     if part == XINFO_STREAM:
-        tell_entries(engine, value, out)
+        reply_stream_info(engine, value, out)
     elif part == XINFO_GROUPS:
         add_number(out, c"*", len(groups))
         for name in sorted(groups):
             group = groups[name]
-            add_facts(engine, 6, out)
-            add_fact(b"name", out)
+            add_map_header(engine, 6, out)
+            add_field_name(b"name", out)
             add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-            add_fact(b"consumers", out)
+            add_field_name(b"consumers", out)
             add_number(out, c":", len(<dict>group.consumers))
-            add_fact(b"pending", out)
+            add_field_name(b"pending", out)
             add_number(out, c":", len(<dict>group.pending))
-            add_fact(b"last-delivered-id", out)
+            add_field_name(b"last-delivered-id", out)
             add_id(out, group.last_id)
-            add_fact(b"entries-read", out)
+            add_field_name(b"entries-read", out)
             add_count(engine, None if group.entries_read == UNKNOWN else group.entries_read, out)
-            add_fact(b"lag", out)
+            add_field_name(b"lag", out)
             add_count(engine, value.lag(group), out)
     else:
-        group = groups.get(text_of(&a[3]))
+        group = groups.get(bytes_of(&a[3]))
         if group is None:
             return False
         add_number(out, c"*", len(<dict>group.consumers))
         for name in sorted(<dict>group.consumers):
             consumer = (<dict>group.consumers)[name]
-            add_facts(engine, 3, out)
-            add_fact(b"name", out)
+            add_map_header(engine, 3, out)
+            add_field_name(b"name", out)
             add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-            add_fact(b"pending", out)
+            add_field_name(b"pending", out)
             add_number(out, c":", len(<dict>consumer.pending))
-            add_fact(b"idle", out)
+            add_field_name(b"idle", out)
             add_number(out, c":", max(<int64_t>0, engine.table.now - <int64_t>consumer.seen_ms))
     engine.table.hits += 1
     engine.table.count_use(record)
     return True
 
 
-cdef int tell_entries(Engine engine, object value, Output* out) except -1:
+cdef int reply_stream_info(Engine engine, object value, OutputBuffer* out) except -1:
     cdef list nodes = value.nodes
     cdef Py_ssize_t place, count = len(nodes)
-    add_facts(engine, 10, out)
-    add_fact(b"length", out)
+    add_map_header(engine, 10, out)
+    add_field_name(b"length", out)
     add_number(out, c":", len(value))
     # Redis' radix tree has one leaf per stream node, plus a root.
-    add_fact(b"radix-tree-keys", out)
+    add_field_name(b"radix-tree-keys", out)
     add_number(out, c":", count)
-    add_fact(b"radix-tree-nodes", out)
+    add_field_name(b"radix-tree-nodes", out)
     add_number(out, c":", count + 1)
-    add_fact(b"last-generated-id", out)
+    add_field_name(b"last-generated-id", out)
     add_id(out, value.last_id)
-    add_fact(b"max-deleted-entry-id", out)
+    add_field_name(b"max-deleted-entry-id", out)
     add_id(out, value.deleted_id)
-    add_fact(b"entries-added", out)
+    add_field_name(b"entries-added", out)
     add_count(engine, value.added, out)
-    add_fact(b"recorded-first-entry-id", out)
+    add_field_name(b"recorded-first-entry-id", out)
     add_id(out, (<list>nodes[0].ids)[0] if count else ZERO)
-    add_fact(b"groups", out)
+    add_field_name(b"groups", out)
     add_number(out, c":", len(<dict>value.groups))
     for place in range(2):
-        add_fact(b"last-entry" if place else b"first-entry", out)
+        add_field_name(b"last-entry" if place else b"first-entry", out)
         if count:
             node = nodes[count - 1 if place else 0]
             place = len(<list>node.ids) - 1 if place else 0
-            answer_row((<list>node.ids)[place], (<list>node.rows)[place], out)
+            reply_stream_entry((<list>node.ids)[place], (<list>node.rows)[place], out)
         else:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
     return 0
 
 
 # XGROUP
 
-cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, Output* out) except -1:
+cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XGROUP CREATE|SETID key group id|$``, ``DESTROY key group``, ``CREATECONSUMER|DELCONSUMER key group consumer``."""
     cdef Record* record = NULL
     cdef object value, after = None
     cdef int64_t answer = 1
     cdef bint changes = True
     cdef list by = None
-    if request.count > 5 or engine.table.copies or not engine.has_room() or is_awaited(engine, &a[2]):
+    if request.count > 5 or engine.table.copies or not engine.ensure_memory() or has_blocked_client(engine, &a[2]):
         return False
-    value = stream_under(engine, request, &record)
+    value = stream_at(engine, request, &record)
     if value is None:
         return False
-    name = text_of(&a[3])
+    name = bytes_of(&a[3])
     group = (<dict>value.groups).get(name)
     if (group is None) != (part == XGROUP_CREATE):
         return False
     if part <= XGROUP_SETID:
-        after = value.last_id if a[4].size == 1 and a[4].at[0] == c"$" else read_id(&a[4])
+        after = value.last_id if a[4].size == 1 and a[4].ptr[0] == c"$" else read_id(&a[4])
         if after is None:
             return False
     if part == XGROUP_CREATE:
@@ -260,12 +260,12 @@ cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, 
     elif part == XGROUP_DESTROY:
         del (<dict>value.groups)[name]
     elif part == XGROUP_CREATECONSUMER:
-        name = text_of(&a[4])
+        name = bytes_of(&a[4])
         answer = changes = name not in <dict>group.consumers
         if changes:
             group.consumer(name, engine.table.now)
     else:
-        gone = group.drop(text_of(&a[4]))
+        gone = group.drop(bytes_of(&a[4]))
         answer, changes = gone or 0, gone is not None
     engine.table.hits += 1
     if not changes:
@@ -275,7 +275,7 @@ cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, 
             by = engine.list_of(request)
             if part == XGROUP_CREATECONSUMER:
                 by = [b"hypercache.at", b"%d" % engine.table.now, *by]
-        take_back(engine, &a[2], request.slot, request.hashed, record, value, by)
+        commit_in_place(engine, &a[2], request.slot, request.hashed, record, value, by)
     if part <= XGROUP_SETID:
         add(out, b"+OK\r\n", 5)
     else:

@@ -10,13 +10,13 @@ cdef struct Source:
     Member[MEMBERS_MAX_COUNT] members
 
 
-cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several sorted sets. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
-    if engine.core.grows[op] and not engine.has_room():
+    if engine.core.grows[op] and not engine.ensure_memory():
         return False
     if family_of(op) == FAMILY_GEO_SEARCH:
-        return search_places(engine, request, a, out)
+        return run_geo_search(engine, request, a, out)
     if family_of(op) == FAMILY_ZSET_POP:
         return pop_scored(engine, request, a, out)
     if op == ZRANGESTORE:
@@ -27,10 +27,10 @@ cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Outpu
 cdef bint open_source(Engine engine, Request* request, int place, Source* source) except -1:
     """Load a key's members; those of a set get the score 1. Return False to fall back to Python."""
     cdef Argument* key = &engine.reader.arguments[request.first + place]
-    cdef Packed value
+    cdef PackedReader value
     source.key = request[0]
     source.key.first = request.first + place - 1
-    source.key.slot, source.key.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
+    source.key.slot, source.key.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
     source.count = 0
     source.record = NULL
     if not engine.find(&source.key, &source.record):
@@ -43,7 +43,7 @@ cdef bint open_source(Engine engine, Request* request, int place, Source* source
     if not open_record(source.record, SET_CODE, &value) or value.count > MEMBERS_MAX_COUNT:
         return False
     while value.count:
-        next_text(&value, &source.members[source.count].text)
+        next_string(&value, &source.members[source.count].string)
         source.members[source.count].score = 1
         source.count += 1
     return True
@@ -55,7 +55,7 @@ cdef inline void use_source(Engine engine, Source* source) noexcept:
         engine.table.count_use(source.record)
 
 
-cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint combine_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD or a STORE variant."""
     cdef int op = request.op, count = request.count, at, size = 0, place
     cdef bint stores = key_layout(op) == KEYS_DESTINATION_NUMKEYS, with_scores = False
@@ -64,13 +64,13 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* o
     cdef Source[SCORED_MAX_COUNT] sources
     cdef Source* order[SCORED_MAX_COUNT]
     cdef Member[MEMBERS_MAX_COUNT] found
-    if count < first + 2 or not to_int64(a[first].at, a[first].size, &number):
+    if count < first + 2 or not to_int64(a[first].ptr, a[first].size, &number):
         return False
     if not 1 <= number <= SCORED_MAX_COUNT or first + 1 + number > count:
         return False
     at = first + 1 + <int>number
     if op == ZINTERCARD and count == at + 2:
-        if not is_word(&a[at], b"LIMIT", 5) or not to_int64(a[at + 1].at, a[at + 1].size, &most) or most < 0:
+        if not is_word(&a[at], b"LIMIT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, &most) or most < 0:
             return False
     elif not stores and op != ZINTERCARD and count == at + 1:
         with_scores = is_word(&a[at], b"WITHSCORES", 10)
@@ -104,9 +104,9 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, Output* o
     elif op == ZINTERCARD:
         add_number(out, c":", size)
     else:
-        answer_scored(engine, found, size, with_scores, engine.resp3, out)
+        reply_scored(engine, found, size, with_scores, engine.resp3, out)
     for at in range(<int>number):
-        engine.count_look(sources[at].record)
+        engine.count_lookup(sources[at].record)
     return True
 
 
@@ -120,7 +120,7 @@ cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
     """Insert a member in order and return the new count."""
     cdef int place = count
     while place and (
-        found[place - 1].score > one.score or (found[place - 1].score == one.score and comes_before(&one.text, &found[place - 1].text))
+        found[place - 1].score > one.score or (found[place - 1].score == one.score and comes_before(&one.string, &found[place - 1].string))
     ):
         found[place] = found[place - 1]
         place -= 1
@@ -134,7 +134,7 @@ cdef int unite(Source** sources, int number, Member* found) noexcept nogil:
     cdef int size = 0, at, place, there
     for at in range(number):
         for place in range(sources[at].count):
-            there = place_of_member(all, size, &sources[at].members[place].text) if at else -1
+            there = member_index(all, size, &sources[at].members[place].string) if at else -1
             if there >= 0:
                 all[there].score = sum_of(all[there].score, sources[at].members[place].score)
                 continue
@@ -152,7 +152,7 @@ cdef int subtract(Source** sources, int number, Member* found) noexcept nogil:
     cdef int size = 0, at, place
     for place in range(sources[0].count):
         at = 1
-        while at < number and place_of_member(sources[at].members, sources[at].count, &sources[0].members[place].text) < 0:
+        while at < number and member_index(sources[at].members, sources[at].count, &sources[0].members[place].string) < 0:
             at += 1
         if at == number:
             size = put_in_order(found, size, &sources[0].members[place])
@@ -167,7 +167,7 @@ cdef int intersect(Source** sources, int number, Member* found, int64_t most) no
         one = sources[0].members[place]
         at = 1
         while at < number:
-            there = place_of_member(sources[at].members, sources[at].count, &one.text)
+            there = member_index(sources[at].members, sources[at].count, &one.string)
             if there < 0:
                 break
             one.score = sum_of(one.score, sources[at].members[there].score)
@@ -179,54 +179,54 @@ cdef int intersect(Source** sources, int number, Member* found, int64_t most) no
     return size
 
 
-cdef int answer_scored(Engine engine, Member* members, int count, bint with_scores, bint nested, Output* out) except -1:
+cdef int reply_scored(Engine engine, Member* members, int count, bint with_scores, bint nested, OutputBuffer* out) except -1:
     """Reply with members and, optionally, their scores. With `nested`, each pair is an array."""
     cdef int at
     add_number(out, c"*", 2 * count if with_scores and not nested else count)
     for at in range(count):
         if with_scores and nested:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, members[at].text.at, members[at].text.size)
+        add_bulk(out, members[at].string.ptr, members[at].string.size)
         if with_scores:
-            answer_score(engine, members[at].score, out)
+            reply_score(engine, members[at].score, out)
     return 0
 
 
 cdef bint store_members(Engine engine, Argument* a, Member* members, int count) except -1:
     """Store a sorted set at the first key, or delete the key if it is empty. Return False to fall back to Python."""
-    cdef Making made
+    cdef PackedBuilder made
     cdef int at
-    cdef uint32_t slot = slot_of(a[1].at, a[1].size)
-    cdef uint64_t hashed = hash_of(a[1].at, a[1].size)
-    if count > <int>COMPACT_MAX_COUNT or is_awaited(engine, &a[1]):
+    cdef uint32_t slot = slot_of(a[1].ptr, a[1].size)
+    cdef uint64_t hashed = hash_of(a[1].ptr, a[1].size)
+    if count > <int>COMPACT_MAX_COUNT or has_blocked_client(engine, &a[1]):
         return False
     begin_empty(&made, engine.core.scratch)
     for at in range(count):
-        if not splice(&made, made.size, 0, &members[at].text, &members[at].score):
+        if not splice(&made, made.size, 0, &members[at].string, &members[at].score):
             return False
         made.count += 2
     return put_sorted_set(engine, &a[1], slot, hashed, &made, 0)
 
 
-cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, Making* made, int64_t deadline) except -1:
+cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* made, int64_t deadline) except -1:
     """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone."""
     cdef Argument text
     if made.count:
         finish(made, ZSET_CODE, &text)
         engine.set(key, &text, deadline, slot, hashed, PACKED)
-    elif engine.table.find_in(slot, hashed, key.at, key.size) != NULL:
-        if not may_remove(engine):
+    elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
+        if not can_delete(engine):
             return False
         remove_key(engine, key, slot, hashed)
     return True
 
 
-cdef bint store_range(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint store_range(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZRANGESTORE target key first last [option …]``."""
     cdef Source source
     cdef Ranked ranked
     cdef Span span
-    cdef Packed value
+    cdef PackedReader value
     cdef bint reverse = False, with_scores = False
     # A set is a valid source for unions, but not here.
     if request.count < 5 or not open_source(engine, request, 2, &source):
@@ -239,19 +239,19 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, Output* out)
     use_source(engine, &source)
     if not store_members(engine, a, &source.members[span.begin], <int>(span.end - span.begin)):
         return False
-    engine.count_look(source.record)
+    engine.count_lookup(source.record)
     add_number(out, c":", span.end - span.begin)
     return True
 
 
-cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZMPOP numkeys key … MIN|MAX [COUNT count]``, or BZMPOP, BZPOPMIN or BZPOPMAX if they need not block."""
     cdef int op = request.op, count = request.count, first = 1, last = count - 1, at, size, place
     cdef int64_t number = 0, most = 1, timeout = 0
     cdef bint highest = op == BZPOPMAX, nested = op in (ZMPOP, BZMPOP)
     cdef Source source
-    cdef Making made
-    cdef Packed value
+    cdef PackedBuilder made
+    cdef PackedReader value
     cdef Member[MEMBERS_MAX_COUNT] members
     cdef Member[MEMBERS_MAX_COUNT] taken
     cdef Span span
@@ -260,14 +260,14 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) 
         return False
     if nested:
         first = 2 if op == ZMPOP else 3
-        if not to_int64(a[first - 1].at, a[first - 1].size, &number) or not 0 < number < count - first:
+        if not to_int64(a[first - 1].ptr, a[first - 1].size, &number) or not 0 < number < count - first:
             return False
         last = first + <int>number
         highest = is_word(&a[last], b"MAX", 3)
         if not highest and not is_word(&a[last], b"MIN", 3):
             return False
         if count == last + 3:
-            if not is_word(&a[last + 1], b"COUNT", 5) or not to_int64(a[last + 2].at, a[last + 2].size, &most) or most <= 0:
+            if not is_word(&a[last + 1], b"COUNT", 5) or not to_int64(a[last + 2].ptr, a[last + 2].size, &most) or most <= 0:
                 return False
         elif count != last + 1:
             return False
@@ -276,7 +276,7 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) 
         if not open_source(engine, request, at, &source):
             if source.record == NULL or source.record.value_size != OBJECT:
                 return False
-            if not pop_long_scored(engine, &a[at], &source, most, highest, nested, out):
+            if not pop_large_scored(engine, &a[at], &source, most, highest, nested, out):
                 return False
             engine.table.misses += at - first
             engine.table.hits += 1
@@ -303,13 +303,13 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) 
         taken[place] = members[span.end - 1 - place if highest else place]
     if nested:
         add(out, b"*2\r\n", 4)
-        add_bulk(out, a[at].at, a[at].size)
-        answer_scored(engine, taken, <int>most, True, True, out)
+        add_bulk(out, a[at].ptr, a[at].size)
+        reply_scored(engine, taken, <int>most, True, True, out)
     else:
         add(out, b"*3\r\n", 4)
-        add_bulk(out, a[at].at, a[at].size)
-        add_bulk(out, taken[0].text.at, taken[0].text.size)
-        answer_score(engine, taken[0].score, out)
+        add_bulk(out, a[at].ptr, a[at].size)
+        add_bulk(out, taken[0].string.ptr, taken[0].string.size)
+        reply_score(engine, taken[0].score, out)
     cut_members(&made, members, &span)
     if not put_sorted_set(engine, &a[at], source.key.slot, source.key.hashed, &made, deadline_of(source.record)):
         out.size = replies
@@ -322,4 +322,4 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, Output* out) 
 cdef inline bint read_timeout(Argument* text) noexcept nogil:
     """Return whether a timeout is a whole number of seconds. Python handles other forms."""
     cdef int64_t seconds = 0
-    return to_int64(text.at, text.size, &seconds) and 0 <= seconds < 1 << 30
+    return to_int64(text.ptr, text.size, &seconds) and 0 <= seconds < 1 << 30

@@ -23,30 +23,30 @@ cdef enum:
     EXPIRING_CODE = 6
     ARRAY = 0x90       # plus the count, for under 16 items
     ARRAY_16 = 0xDC
-    TEXT_8 = 0xC4
+    BIN_8 = 0xC4
     ARRAY_32 = 0xDD
-    TEXT_16 = 0xC5
-    TEXT_32 = 0xC6
+    BIN_16 = 0xC5
+    BIN_32 = 0xC6
     FLOAT_64 = 0xCB
     SCORE_BYTES = 9
     PACKED_HEAD_BYTES = 4
     EXPIRING_HEAD_BYTES = 8
-    COMPACT_ROOM_BYTES = 4096
+    COMPACT_BUFFER_BYTES = 4096
 
 
 cdef size_t COMPACT_MAX_BYTES = _MOST_BYTES
 cdef uint32_t COMPACT_MAX_COUNT = _MOST_COUNT
-assert COMPACT_MAX_BYTES <= COMPACT_ROOM_BYTES
+assert COMPACT_MAX_BYTES <= COMPACT_BUFFER_BYTES
 
 
-cdef struct Packed:
+cdef struct PackedReader:
     # Read cursor: the unread part of a packed value.
-    const uint8_t* at
+    const uint8_t* ptr
     const uint8_t* end
     uint32_t count
 
 
-cdef inline bint open_text(const char* text, size_t size, int code, Packed* value) noexcept nogil:
+cdef inline bint open_packed(const char* text, size_t size, int code, PackedReader* value) noexcept nogil:
     """Start reading a packed value. Return False if it has another type."""
     cdef const uint8_t* at = <const uint8_t*>text
     if size < 2 or at[0] != code:
@@ -54,111 +54,111 @@ cdef inline bint open_text(const char* text, size_t size, int code, Packed* valu
     value.end = at + size
     if at[1] & 0xF0 == ARRAY:
         value.count = at[1] & 15
-        value.at = at + 2
+        value.ptr = at + 2
         return True
     if at[1] != ARRAY_16 or size < 4:
         return False
     value.count = at[2] << 8 | at[3]
-    value.at = at + 4
+    value.ptr = at + 4
     return True
 
 
-cdef inline bint open_record(Record* record, int code, Packed* value) noexcept nogil:
+cdef inline bint open_record(Record* record, int code, PackedReader* value) noexcept nogil:
     """Start reading a record's value. Return False if it has another type or is not packed."""
     if record.value_size < PACKED or record.value_size == OBJECT:
         return False
-    return open_text(value_at(record), value_size(record), code, value)
+    return open_packed(value_ptr(record), value_size(record), code, value)
 
 
-cdef bint open_expiring(Record* record, int64_t now, Packed* value) noexcept nogil:
+cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexcept nogil:
     """Start reading a packed hash with field TTLs. Return False for any other value, or if a field has expired."""
-    cdef Packed left
+    cdef PackedReader left
     cdef Argument text
     cdef uint32_t count
-    cdef const uint8_t* at = <const uint8_t*>value_at(record)
+    cdef const uint8_t* at = <const uint8_t*>value_ptr(record)
     cdef size_t size
     # The value is two arrays: fields with their values, then deadlines (`hypercache.values.expiring_hashes`).
     if record.value_size < PACKED or record.value_size == OBJECT or at[0] != EXPIRING_CODE:
         return False
-    if not open_text(<const char*>at + 1, value_size(record) - 1, ARRAY | 2, value):
+    if not open_packed(<const char*>at + 1, value_size(record) - 1, ARRAY | 2, value):
         return False
     left, count = value[0], value.count // 2
     while left.count:
-        if left.end - left.at < 3:
+        if left.end - left.ptr < 3:
             return False
-        next_text(&left, &text)
-        if left.at >= left.end:
+        next_string(&left, &text)
+        if left.ptr >= left.end:
             return False
-    at = left.at + (1 if count < 16 else 3)
+    at = left.ptr + (1 if count < 16 else 3)
     while count and at < left.end:
         size = 9 if at[0] == 0xCF else 1
         if (at[0] and size == 1) or at + size > left.end or (size == 9 and <int64_t>hc_u64(at + 1) <= now):
             return False
         at += size
         count -= 1
-    value.end = left.at
+    value.end = left.ptr
     return count == 0
 
 
-cdef inline void next_text(Packed* value, Argument* text) noexcept nogil:
-    if value.at[0] == TEXT_8:
-        text.size = value.at[1]
-        text.at = <const char*>value.at + 2
+cdef inline void next_string(PackedReader* value, Argument* text) noexcept nogil:
+    if value.ptr[0] == BIN_8:
+        text.size = value.ptr[1]
+        text.ptr = <const char*>value.ptr + 2
     else:
-        text.size = value.at[1] << 8 | value.at[2]
-        text.at = <const char*>value.at + 3
-    value.at = <const uint8_t*>text.at + text.size
+        text.size = value.ptr[1] << 8 | value.ptr[2]
+        text.ptr = <const char*>value.ptr + 3
+    value.ptr = <const uint8_t*>text.ptr + text.size
     value.count -= 1
 
 
-cdef inline double next_score(Packed* value) noexcept nogil:
-    cdef uint64_t bits = hc_u64(value.at + 1)
+cdef inline double next_score(PackedReader* value) noexcept nogil:
+    cdef uint64_t bits = hc_u64(value.ptr + 1)
     cdef double score
     memcpy(&score, &bits, 8)
-    value.at += SCORE_BYTES
+    value.ptr += SCORE_BYTES
     value.count -= 1
     return score
 
 
 cdef inline bint is_same(Argument* a, Argument* b) noexcept nogil:
-    return a.size == b.size and not memcmp(a.at, b.at, a.size)
+    return a.size == b.size and not memcmp(a.ptr, b.ptr, a.size)
 
 
 cdef bint is_packed(const char* text, size_t size) noexcept nogil:
     """Validate untrusted bytes as a complete packed value. Later readers do not check bounds."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument each
     cdef uint32_t place, count
     cdef int code = text[0] if size else 0
-    if size > COMPACT_MAX_BYTES or not LIST_CODE <= code <= HASH_CODE or not open_text(text, size, code, &value):
+    if size > COMPACT_MAX_BYTES or not LIST_CODE <= code <= HASH_CODE or not open_packed(text, size, code, &value):
         return False
     if not value.count or value.count > 2 * COMPACT_MAX_COUNT or (code >= ZSET_CODE and value.count & 1):
         return False
     count = value.count
     for place in range(count):
-        if value.end - value.at < 3:
+        if value.end - value.ptr < 3:
             # An empty string takes only 2 bytes, but is rare enough to leave to Python.
             return False
         if code == ZSET_CODE and place & 1:
-            if value.at[0] != FLOAT_64 or value.end - value.at < SCORE_BYTES:
+            if value.ptr[0] != FLOAT_64 or value.end - value.ptr < SCORE_BYTES:
                 return False
-            value.at += SCORE_BYTES
+            value.ptr += SCORE_BYTES
             continue
-        if value.at[0] != TEXT_8 and value.at[0] != TEXT_16:
+        if value.ptr[0] != BIN_8 and value.ptr[0] != BIN_16:
             return False
-        next_text(&value, &each)
-        if value.at > value.end:
+        next_string(&value, &each)
+        if value.ptr > value.end:
             return False
-    return value.at == value.end
+    return value.ptr == value.end
 
 
 # Large collections are serialized in the same format, with longer headers.
 
-cdef int begin_telling(Output* out, uint64_t count) except -1:
+cdef int begin_encoding(OutputBuffer* out, uint64_t count) except -1:
     """Initialize a buffer with an array header."""
     cdef uint8_t* at
-    out.at, out.size, out.room = NULL, 0, 0
-    at = <uint8_t*>room_in(out, 5)
+    out.ptr, out.size, out.capacity = NULL, 0, 0
+    at = <uint8_t*>reserve(out, 5)
     if count < 16:
         at[0] = <uint8_t>(ARRAY | count)
         out.size = 1
@@ -177,18 +177,18 @@ cdef inline void put_size(uint8_t* at, uint32_t size, size_t end) noexcept nogil
         size >>= 8
 
 
-cdef int tell_text(Output* out, const char* text, size_t size) except -1:
-    cdef uint8_t* at = <uint8_t*>room_in(out, size + 5)
+cdef int encode_string(OutputBuffer* out, const char* text, size_t size) except -1:
+    cdef uint8_t* at = <uint8_t*>reserve(out, size + 5)
     cdef size_t head = 2 if size < 256 else 3 if size < 65536 else 5
-    at[0] = TEXT_8 if head == 2 else TEXT_16 if head == 3 else TEXT_32
+    at[0] = BIN_8 if head == 2 else BIN_16 if head == 3 else BIN_32
     put_size(at, <uint32_t>size, head)
     memcpy(at + head, text, size)
     out.size += head + size
     return 0
 
 
-cdef int tell_score(Output* out, double score) except -1:
-    cdef uint8_t* at = <uint8_t*>room_in(out, SCORE_BYTES)
+cdef int encode_score(OutputBuffer* out, double score) except -1:
+    cdef uint8_t* at = <uint8_t*>reserve(out, SCORE_BYTES)
     cdef uint64_t bits
     memcpy(&bits, &score, 8)
     at[0] = FLOAT_64
@@ -197,44 +197,44 @@ cdef int tell_score(Output* out, double score) except -1:
     return 0
 
 
-cdef bytes end_telling(Output* out):
+cdef bytes end_encoding(OutputBuffer* out):
     try:
-        return PyBytes_FromStringAndSize(out.at, out.size)
+        return PyBytes_FromStringAndSize(out.ptr, out.size)
     finally:
-        free(out.at)
+        free(out.ptr)
 
 
 # A mutable copy of a packed value.
 
-cdef struct Making:
-    char* at        # the first element, preceded by space for the header
+cdef struct PackedBuilder:
+    char* ptr        # the first element, preceded by space for the header
     size_t size
     uint32_t count
 
 
-cdef inline void begin_empty(Making* made, char* room) noexcept nogil:
-    made.at = room + PACKED_HEAD_BYTES
+cdef inline void begin_empty(PackedBuilder* made, char* room) noexcept nogil:
+    made.ptr = room + PACKED_HEAD_BYTES
     made.size = 0
     made.count = 0
 
 
-cdef inline void begin_with(Making* made, char* room, Packed* value) noexcept nogil:
+cdef inline void begin_with(PackedBuilder* made, char* room, PackedReader* value) noexcept nogil:
     begin_empty(made, room)
-    made.size = value.end - value.at
+    made.size = value.end - value.ptr
     made.count = value.count
-    memcpy(made.at, value.at, made.size)
+    memcpy(made.ptr, value.ptr, made.size)
 
 
-cdef inline size_t text_bytes(size_t size) noexcept nogil:
+cdef inline size_t packed_size(size_t size) noexcept nogil:
     """Return the encoded size of a string."""
     return size + (2 if size < 256 else 3)
 
 
-cdef inline bint splice(Making* made, size_t place, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
+cdef inline bint splice(PackedBuilder* made, size_t place, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
     """Replace some bytes with a string and a score, either of which may be NULL. Return False if the result is too large."""
-    cdef size_t size = 0 if text == NULL else text_bytes(text.size)
+    cdef size_t size = 0 if text == NULL else packed_size(text.size)
     cdef size_t whole = size + (SCORE_BYTES if score != NULL else 0)
-    cdef uint8_t* at = <uint8_t*>made.at + place
+    cdef uint8_t* at = <uint8_t*>made.ptr + place
     cdef uint64_t bits
     if made.size + whole - gone > COMPACT_MAX_BYTES - PACKED_HEAD_BYTES:
         return False
@@ -243,13 +243,13 @@ cdef inline bint splice(Making* made, size_t place, size_t gone, Argument* text,
         made.size += whole - gone
     if text != NULL:
         if text.size < 256:
-            at[0] = TEXT_8
+            at[0] = BIN_8
             at[1] = <uint8_t>text.size
         else:
-            at[0] = TEXT_16
+            at[0] = BIN_16
             at[1] = <uint8_t>(text.size >> 8)
             at[2] = <uint8_t>text.size
-        memcpy(at + size - text.size, text.at, text.size)
+        memcpy(at + size - text.size, text.ptr, text.size)
     if score != NULL:
         memcpy(&bits, score, 8)
         at[size] = FLOAT_64
@@ -257,16 +257,16 @@ cdef inline bint splice(Making* made, size_t place, size_t gone, Argument* text,
     return True
 
 
-cdef inline void view(Making* made, Packed* value) noexcept nogil:
-    value.at = <const uint8_t*>made.at
-    value.end = value.at + made.size
+cdef inline void view(PackedBuilder* made, PackedReader* value) noexcept nogil:
+    value.ptr = <const uint8_t*>made.ptr
+    value.end = value.ptr + made.size
     value.count = made.count
 
 
-cdef inline void finish(Making* made, int code, Argument* text) noexcept nogil:
+cdef inline void finish(PackedBuilder* made, int code, Argument* text) noexcept nogil:
     """Write the header before the elements and return the complete encoding in the last argument."""
     cdef size_t head = 2 if made.count < 16 else 4
-    cdef uint8_t* at = <uint8_t*>made.at - head
+    cdef uint8_t* at = <uint8_t*>made.ptr - head
     at[0] = <uint8_t>code
     if head == 2:
         at[1] = <uint8_t>(ARRAY | made.count)
@@ -274,4 +274,4 @@ cdef inline void finish(Making* made, int code, Argument* text) noexcept nogil:
         at[1] = ARRAY_16
         at[2] = <uint8_t>(made.count >> 8)
         at[3] = <uint8_t>made.count
-    text.at, text.size = <const char*>at, made.size + head
+    text.ptr, text.size = <const char*>at, made.size + head

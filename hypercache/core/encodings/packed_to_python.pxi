@@ -1,6 +1,6 @@
 # Conversion between packed values and the Python collection classes. `hypercache.values` is the Python equivalent.
 
-cdef Py_ssize_t _TEXT_BYTES = bytes_cost(b"")
+cdef Py_ssize_t _STRING_BYTES = bytes_cost(b"")
 cdef Py_ssize_t _HASH_BYTES = Hash().size
 cdef Py_ssize_t _LIST_BYTES = List().size
 cdef Py_ssize_t _SET_BYTES = Set().size
@@ -11,32 +11,32 @@ cdef Py_ssize_t _SCORED_BYTES = SortedSet(((b"", 0.0),)).size - SortedSet().size
 
 cdef object unpacked(const char* at, size_t size):
     """Convert a packed value to a Python collection."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument text
     cdef Py_ssize_t length = 0, count
     cdef int code = at[0]
     cdef list rows = []
-    if not LIST_CODE <= code <= HASH_CODE or not open_text(at, size, code, &value):
+    if not LIST_CODE <= code <= HASH_CODE or not open_packed(at, size, code, &value):
         return decoded(Encoded(PyBytes_FromStringAndSize(at, size)))
     count = value.count
     if code == HASH_CODE:
         found = Hash.__new__(Hash)
         while value.count:
-            next_text(&value, &text)
+            next_string(&value, &text)
             length += text.size
-            field = text_of(&text)
-            next_text(&value, &text)
+            field = bytes_of(&text)
+            next_string(&value, &text)
             length += text.size
-            PyDict_SetItem(found, field, text_of(&text))
+            PyDict_SetItem(found, field, bytes_of(&text))
         found._fields = None
-        found.size = _HASH_BYTES + count * _TEXT_BYTES + length
+        found.size = _HASH_BYTES + count * _STRING_BYTES + length
         return found
     if code == ZSET_CODE:
         found = SortedSet.__new__(SortedSet)
         while value.count:
-            next_text(&value, &text)
+            next_string(&value, &text)
             length += text.size
-            member, score = text_of(&text), next_score(&value)
+            member, score = bytes_of(&text), next_score(&value)
             PyDict_SetItem(found, member, score)
             rows.append((score, member))
         found.order = Pairs(rows)
@@ -44,13 +44,13 @@ cdef object unpacked(const char* at, size_t size):
         found.size = _ZSET_BYTES + count // 2 * _SCORED_BYTES + length
         return found
     while value.count:
-        next_text(&value, &text)
+        next_string(&value, &text)
         length += text.size
-        rows.append(text_of(&text))
+        rows.append(bytes_of(&text))
     if code == LIST_CODE:
         found = List.__new__(List)
         found.extend(rows)
-        found.size = _LIST_BYTES + count * _TEXT_BYTES + length
+        found.size = _LIST_BYTES + count * _STRING_BYTES + length
         return found
     found = Set.__new__(Set)
     found._rows = rows
@@ -62,13 +62,13 @@ cdef object unpacked(const char* at, size_t size):
 
 cdef bint pack(object value, char* room, Argument* text) except -1:
     """Pack a Python collection into a buffer. Return False if it is too large or Python must encode it."""
-    cdef Making made
-    cdef Packed all
+    cdef PackedBuilder made
+    cdef PackedReader all
     cdef object kind = type(value), each, other
     cdef double score
     cdef int code
-    if kind in _LONG:
-        return pack_long(value, room, text)
+    if kind in _LARGE:
+        return pack_large(value, room, text)
     if kind is Hash:
         code = HASH_CODE
     elif kind is List:
@@ -84,26 +84,26 @@ cdef bint pack(object value, char* room, Argument* text) except -1:
     begin_empty(&made, room)
     if code == HASH_CODE:
         for each, other in (<dict>value).items():
-            if not append_text(&made, each) or not append_text(&made, other):
+            if not append_bytes(&made, each) or not append_bytes(&made, other):
                 return False
     elif code == ZSET_CODE:
         for other, each in value.order:
             score = other
-            if not append_text(&made, each, &score):
+            if not append_bytes(&made, each, &score):
                 return False
     else:
         for each in value._rows if code == SET_CODE else value:
-            if not append_text(&made, each):
+            if not append_bytes(&made, each):
                 return False
         view(&made, &all)
-        if code == SET_CODE and value._only_integers is False and not any_word(&all):
+        if code == SET_CODE and value._only_integers is False and not has_non_integer(&all):
             return False
     finish(&made, code, text)
     return True
 
 
-cdef inline bint append_text(Making* made, bytes given, double* score=NULL) except -1:
+cdef inline bint append_bytes(PackedBuilder* made, bytes given, double* score=NULL) except -1:
     cdef Argument text
-    text.at, text.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
+    text.ptr, text.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
     made.count += 1 if score == NULL else 2
     return splice(made, made.size, 0, &text, score)

@@ -1,16 +1,16 @@
 # Limits of the compiled engine, and parsers for command arguments.
 
 # Commands that have no opcode but get special handling in the engine.
-ALONE = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
+SPECIAL_COMMANDS = frozenset(("time", "multi", "exec", "publish", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"))
 
 cdef enum:
     # Includes the commands that only Python implements.
-    KNOWN_MAX_COUNT = 512
+    COMMANDS_MAX_COUNT = 512
     NAME_MAX_BYTES = 23
-    PLACES_COUNT = 1024
+    NAME_BUCKETS_COUNT = 1024
     SCRATCH_BYTES = 1 << 20
     EVICTIONS_MAX_COUNT = 64
-    EVICTIONS_LEAST_COUNT = 2
+    EVICTIONS_MIN_COUNT = 2
     RELEASED_COUNT = 64
     # In a full store, tombstones may use 1 / TOMBSTONES_SHARE of the memory (`hypercache.store.maintenance`).
     TOMBSTONES_SHARE = 4
@@ -21,8 +21,8 @@ cdef uint64_t[NAME_MAX_BYTES + 1] SIZES
 for _size in range(NAME_MAX_BYTES + 1):
     SIZES[_size] = sum(0x20 << 8 * bit for bit in range(5) if _size >> bit & 1)
 
-cdef int64_t INT64_MOST = 0x7FFFFFFFFFFFFFFF
-cdef int64_t SECONDS_MOST = 1 << 50
+cdef int64_t MAX_INT64 = 0x7FFFFFFFFFFFFFFF
+cdef int64_t MAX_SECONDS = 1 << 50
 
 cdef extern from *:
     """
@@ -60,14 +60,14 @@ cdef inline bint is_word(Argument* argument, const char* word, size_t size) noex
     if argument.size != size:
         return False
     for at in range(size):
-        if (argument.at[at] & 0xDF) != word[at]:
+        if (argument.ptr[at] & 0xDF) != word[at]:
             return False
     return True
 
 
 cdef bint to_int64(const char* text, size_t size, int64_t* number) noexcept nogil:
     """Parse a 64-bit integer in canonical form. Return False for any other input."""
-    cdef uint64_t value = 0, most = <uint64_t>INT64_MOST
+    cdef uint64_t value = 0, most = <uint64_t>MAX_INT64
     cdef bint negative = size > 1 and text[0] == c"-"
     cdef size_t at = 1 if negative else 0
     if not 0 < size <= 20 or (text[at] == c"0" and size > 1):
@@ -84,19 +84,19 @@ cdef bint to_int64(const char* text, size_t size, int64_t* number) noexcept nogi
 
 
 cdef enum:
-    FLOATS_ROOM_BYTES = 64
+    FLOAT_BUFFER_BYTES = 64
 
 
-cdef size_t add_texts_as_floats(Argument* one, Argument* other, char* sum) noexcept nogil:
+cdef size_t add_float_strings(Argument* one, Argument* other, char* sum) noexcept nogil:
     """Write the sum of two numbers as Redis formats it. Return its length, or 0 to fall back to Python."""
-    cdef char[FLOATS_ROOM_BYTES] first
-    cdef char[FLOATS_ROOM_BYTES] second
-    if not is_float(one.at, one.size) or not is_float(other.at, other.size):
+    cdef char[FLOAT_BUFFER_BYTES] first
+    cdef char[FLOAT_BUFFER_BYTES] second
+    if not is_float(one.ptr, one.size) or not is_float(other.ptr, other.size):
         return 0
-    memcpy(first, one.at, one.size)
-    memcpy(second, other.at, other.size)
+    memcpy(first, one.ptr, one.size)
+    memcpy(second, other.ptr, other.size)
     first[one.size] = second[other.size] = 0
-    return hc_add_floats(first, second, sum, FLOATS_ROOM_BYTES)
+    return hc_add_floats(first, second, sum, FLOAT_BUFFER_BYTES)
 
 
 cdef bint is_float(const char* text, size_t size) noexcept nogil:

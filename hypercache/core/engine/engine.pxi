@@ -20,8 +20,8 @@ cdef class Engine:
         stalled, waiting, behind, in_pieces: as in `hypercache.resp.execution.engine.Engine`.
     """
 
-    cdef Core core
-    cdef object session, other, parser, store, router
+    cdef SharedState core
+    cdef object session, python_engine, parser, store, router
     # 1 for each slot that this node serves; NULL if it serves all.
     cdef object owned
     cdef const uint8_t* owns
@@ -36,13 +36,13 @@ cdef class Engine:
     cdef const char* prefixes[PREFIXES_MAX_COUNT]
     cdef size_t[PREFIXES_MAX_COUNT] prefix_sizes
     cdef int prefixes_count
-    cdef Reader reader
+    cdef RequestParser reader
     cdef Table table
     # The commands queued since MULTI; None outside a transaction or if Python has them.
-    cdef Queue queue
+    cdef Transaction queue
     # Input that has not run yet: an incomplete request, or requests that must wait.
-    cdef char* held
-    cdef size_t held_size, held_room
+    cdef char* buffered
+    cdef size_t buffered_size, buffer_capacity
     # A large incomplete argument, received directly into its final object, and the bytes received so far, including CRLF.
     cdef bytes arriving
     cdef size_t arrived
@@ -55,63 +55,63 @@ cdef class Engine:
     cdef int last_op
     cdef public bint in_pieces
     # Large strings in the replies, each with its offset in the reply buffer, or None.
-    cdef list long_texts
-    cdef size_t long_bytes
+    cdef list large_strings
+    cdef size_t large_bytes
 
-    def __cinit__(self, Core core, session, other, parser, size_t replies_max):
+    def __cinit__(self, SharedState core, session, other, parser, size_t replies_max):
         self.replies_max = replies_max
         self.core = core
         self.session = session
-        self.other = other
+        self.python_engine = other
         self.parser = parser
-        self.reader = Reader()
+        self.reader = RequestParser()
         self.last_op = -1
         other.in_pieces = True
-        self.look_again()
+        self.refresh_cached_state()
 
     def __dealloc__(self):
-        free(self.held)
+        free(self.buffered)
 
     @property
     def stalled(self):
         """Whether requests wait for a pause to end, for replies, or for large replies to be sent. An empty `feed` retries."""
-        return self.waits or (self.large and self.held_size > 0)
+        return self.waits or (self.large and self.buffered_size > 0)
 
     @property
     def waiting(self):
         """Whether the stalled requests wait for deferred replies."""
-        return self.waits and (self.pending is not None or self.other.waiting)
+        return self.waits and (self.pending is not None or self.python_engine.waiting)
 
     @property
     def blocked(self):
         """Whether the request that waits is a blocking command, which may wait without limit."""
-        return self.waits and self.pending is None and self.other.blocked
+        return self.waits and self.pending is None and self.python_engine.blocked
 
     @property
     def behind(self):
         """Whether more input arrived while requests were stalled."""
-        return self.waits and self.held_size > 0
+        return self.waits and self.buffered_size > 0
 
     @property
     def buffered_bytes(self):
         """Number of bytes received but not yet run."""
-        return self.held_size + self.arrived + self.reader.texts_bytes()
+        return self.buffered_size + self.arrived + self.reader.large_args_bytes()
 
     def finish(self):
         """Accept no more requests; complete only those that already wait for replies."""
         self.finishing = True
-        self.other.finish()
+        self.python_engine.finish()
 
     def close(self):
         """Release all buffers after the connection has closed."""
-        free(self.held)
-        self.held = NULL
-        self.held_size = self.held_room = 0
+        free(self.buffered)
+        self.buffered = NULL
+        self.buffered_size = self.buffer_capacity = 0
         self.arriving = None
         self.arrived = 0
-        self.reader = Reader()
+        self.reader = RequestParser()
         self.pending = None
-        self.other.close()
+        self.python_engine.close()
 
     def note(self):
         """Copy the command count, the last command and its time to the session."""
@@ -125,40 +125,40 @@ cdef class Engine:
 
     def feed(self, bytes data not None, int64_t now_ms):
         """Run received data. Return the replies as bytes or, with `in_pieces` and large strings, as a list of chunks."""
-        cdef Output out = self.core.take_output()
+        cdef OutputBuffer out = self.core.acquire_buffer()
         try:
             # The caller may have changed the session.
-            self.look_again()
-            self.run_through(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
-            if self.long_texts is None:
-                return PyBytes_FromStringAndSize(out.at, out.size)
-            pieces = self.pieces_of(&out)
+            self.refresh_cached_state()
+            self.run_and_flush(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
+            if self.large_strings is None:
+                return PyBytes_FromStringAndSize(out.ptr, out.size)
+            pieces = self.reply_chunks(&out)
             return pieces if self.in_pieces else b"".join(pieces)
         finally:
-            self.long_texts = None
-            self.core.give_back(&out)
+            self.large_strings = None
+            self.core.release_buffer(&out)
 
-    cdef list pieces_of(self, Output* out):
+    cdef list reply_chunks(self, OutputBuffer* out):
         """Return the replies as a list in which each large string is a separate item."""
         cdef list pieces = []
         cdef size_t at = 0, end
-        for end, text in self.long_texts:
+        for end, text in self.large_strings:
             if end > at:
-                pieces.append(PyBytes_FromStringAndSize(out.at + at, end - at))
+                pieces.append(PyBytes_FromStringAndSize(out.ptr + at, end - at))
             pieces.append(text)
             at = end
         if out.size > at:
-            pieces.append(PyBytes_FromStringAndSize(out.at + at, out.size - at))
-        self.long_texts = None
+            pieces.append(PyBytes_FromStringAndSize(out.ptr + at, out.size - at))
+        self.large_strings = None
         return pieces
 
-    cdef int run_through(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
+    cdef int run_and_flush(self, const char* data, size_t size, int64_t now_ms, OutputBuffer* out) except -1:
         """Run received data and flush forwarded requests. Continue if their replies are available at once."""
         self.run(data, size, now_ms, out)
         while self.pending is not None:
             self.feeding = True
             try:
-                (<Post>self.router.post).flush()
+                (<ForwardQueue>self.router.post).flush()
             finally:
                 self.feeding = False
             if self.pending is None or self.pending.missing:
@@ -166,7 +166,7 @@ cdef class Engine:
             self.run(NULL, 0, now_ms, out)
         return 0
 
-    cdef int run(self, const char* data, size_t size, int64_t now_ms, Output* out) except -1:
+    cdef int run(self, const char* data, size_t size, int64_t now_ms, OutputBuffer* out) except -1:
         """Run buffered input, then the received data."""
         cdef size_t used
         self.last_ms = now_ms
@@ -177,68 +177,68 @@ cdef class Engine:
             # So must earlier invalidation messages.
             self.core.server.trackers.settle()
         # A Raft store gets its time from the log, and this function does not read its records.
-        if (self.core.nothing if self.table.logged else self.table).now != now_ms:
+        if (self.core.empty_table if self.table.logged else self.table).now != now_ms:
             self.core.keyspace.advance(now_ms)
             if not self.table.direct:
-                self.core.nothing.now = now_ms
+                self.core.empty_table.now = now_ms
         self.large = False
-        self.long_bytes = 0
+        self.large_bytes = 0
         if self.arriving is not None:
-            used = self.arrive(data, size)
+            used = self.receive_large_arg(data, size)
             if self.arriving is not None:
                 return 0
             data, size = data + used, size - used
         if self.pending is not None:
-            self.hold(data, size)
+            self.append_to_buffer(data, size)
             size = 0
-            if not take_pending_batch(self, out):
+            if not finish_pending_batch(self, out):
                 return 0
         if self.waits:
-            self.hold(data, size)
+            self.append_to_buffer(data, size)
             size = 0
-            self.take_replies(self.other.feed(b"", now_ms), out)
+            self.add_python_replies(self.python_engine.feed(b"", now_ms), out)
         if self.finishing or self.must_stop():
             return 0
         if (self.plain or self.relays) and self.router is not None and (
             self.ring.view is not self.view or (self.handover is not None and self.handover.waiting is not self.waiting)
         ):
-            self.see_owned()
-        if self.held_size:
-            self.hold(data, size)
-            data, size = self.held, self.held_size
+            self.refresh_owned_slots()
+        if self.buffered_size:
+            self.append_to_buffer(data, size)
+            data, size = self.buffered, self.buffered_size
         used = self.run_all(data, size, out)
         if used:
             # The large arguments belonged to the first request.
-            self.reader.texts = None
+            self.reader.large_args = None
         if self.closing:
-            self.held_size = 0
-        elif data == self.held:
-            self.held_size = size - used
+            self.buffered_size = 0
+        elif data == self.buffered:
+            self.buffered_size = size - used
             if used:
-                self.reader.move(self.held + used, self.held)
+                self.reader.move(self.buffered + used, self.buffered)
                 self.reader.shift(used)
-                memmove(self.held, self.held + used, self.held_size)
-            if not self.held_size:
-                free(self.held)
-                self.held = NULL
-                self.held_room = 0
+                memmove(self.buffered, self.buffered + used, self.buffered_size)
+            if not self.buffered_size:
+                free(self.buffered)
+                self.buffered = NULL
+                self.buffer_capacity = 0
         elif used < size:
-            self.hold(data + used, size - used)
-            self.reader.move(data + used, self.held)
+            self.append_to_buffer(data + used, size - used)
+            self.reader.move(data + used, self.buffered)
             self.reader.shift(used)
         else:
             self.reader.restart(0)
         if self.must_stop():
             return 0
-        if self.held_size + self.reader.texts_bytes() > <size_t>self.parser.buffer_max_bytes:
+        if self.buffered_size + self.reader.large_args_bytes() > <size_t>self.parser.buffer_max_bytes:
             self.refuse(self.parser.overflow(), out)
-        elif self.reader.length > LONG_VALUE_BYTES:
+        elif self.reader.length > INLINE_MAX_BYTES:
             self.arriving = PyBytes_FromStringAndSize(NULL, self.reader.length)
-            self.arrive(self.held + self.reader.cursor, self.held_size - self.reader.cursor)
-            self.held_size = self.reader.cursor
+            self.receive_large_arg(self.buffered + self.reader.cursor, self.buffered_size - self.reader.cursor)
+            self.buffered_size = self.reader.cursor
         return 0
 
-    cdef size_t arrive(self, const char* data, size_t size) except? 0xFFFFFFFF:
+    cdef size_t receive_large_arg(self, const char* data, size_t size) except? 0xFFFFFFFF:
         """Receive more of a large argument. Return the number of bytes consumed."""
         cdef size_t length = PyBytes_GET_SIZE(self.arriving)
         cdef size_t some = min(size, length + 2 - self.arrived)
@@ -246,10 +246,10 @@ cdef class Engine:
             memcpy(PyBytes_AS_STRING(self.arriving) + self.arrived, data, min(some, length - self.arrived))
         self.arrived += some
         if self.arrived == length + 2:
-            if self.reader.texts is None:
-                self.reader.texts = []
-            self.reader.texts.append(self.arriving)
-            self.reader.length = IS_TEXT
+            if self.reader.large_args is None:
+                self.reader.large_args = []
+            self.reader.large_args.append(self.arriving)
+            self.reader.length = IS_LARGE_ARG
             self.arriving = None
             self.arrived = 0
         return some
@@ -258,63 +258,63 @@ cdef class Engine:
         """Return whether the engine must stop running requests for now."""
         return self.waits or self.closing or self.large
 
-    cdef int hold(self, const char* data, size_t size) except -1:
+    cdef int append_to_buffer(self, const char* data, size_t size) except -1:
         """Append data to the input buffer."""
         cdef size_t room
         cdef char* held
         if not size:
             return 0
-        if self.held_size + size > self.held_room:
-            room = max(self.held_size + size, min(2 * self.held_room, self.held_room + (64 << 20)))
-            held = <char*>realloc(self.held, room)
+        if self.buffered_size + size > self.buffer_capacity:
+            room = max(self.buffered_size + size, min(2 * self.buffer_capacity, self.buffer_capacity + (64 << 20)))
+            held = <char*>realloc(self.buffered, room)
             if held == NULL:
                 raise MemoryError
-            if self.held_size:
-                self.reader.move(self.held, held)
-            self.held, self.held_room = held, room
-        memcpy(self.held + self.held_size, data, size)
-        self.held_size += size
+            if self.buffered_size:
+                self.reader.move(self.buffered, held)
+            self.buffered, self.buffer_capacity = held, room
+        memcpy(self.buffered + self.buffered_size, data, size)
+        self.buffered_size += size
         return 0
 
-    cdef size_t run_all(self, const char* base, size_t size, Output* out) except? 0xFFFFFFFF:
+    cdef size_t run_all(self, const char* base, size_t size, OutputBuffer* out) except? 0xFFFFFFFF:
         """Run all complete requests. Return the offset of the first request that did not run."""
         cdef Request requests[BATCH_COUNT]
-        cdef Reader reader = self.reader
+        cdef RequestParser reader = self.reader
         cdef list others = None
-        cdef int found, at, played = 0, status = WHOLE
+        cdef int found, at, played = 0, status = PARSE_COMPLETE
         cdef bint mine
         cdef size_t read = 0
-        while status == WHOLE:
+        while status == PARSE_COMPLETE:
             found = self.read_batch(base, size, requests, &status)
-            self.core.note_ran()
+            self.core.record_batch_time()
             for at in range(found):
-                self.fetch_ahead(requests, at, found)
+                self.prefetch_ahead(requests, at, found)
                 if played:
                     played -= 1
                     continue
-                if others is None and self.sets_out(base, size, requests, at, found):
+                if others is None and self.try_pending_batch(base, size, requests, at, found):
                     return reader.leave(self.pending.end_at)
                 # On a sharded store, once a request has fallen back the following ones do too, so that forwarded requests are
                 # batched and stay in order.
                 mine = self.runs_here(&requests[at]) and not (others and self.owns != NULL)
                 if mine and others:
-                    self.hand_over(others, read, out)
+                    self.run_in_python(others, read, out)
                     read = 0
                     others = None
                     if self.must_stop():
                         return reader.leave(requests[at].begin)
                     mine = self.runs_here(&requests[at])
                 if mine and self.queue is not None:
-                    if run_between(self, &requests[at], out):
+                    if run_in_multi(self, &requests[at], out):
                         if self.must_stop():
                             return reader.leave(requests[at].end)
                         continue
                 elif mine and requests[at].op == self.core.multi_op:
-                    if begin_queue(self, &requests[at], out):
+                    if run_multi(self, &requests[at], out):
                         continue
                 elif mine and self.core.runs_scripts[requests[at].op] and not self.listens:
                     # A subscriber's own messages must precede the reply, which only Python ensures.
-                    played = play(self, &requests[at], found - at, out)
+                    played = run_scripts(self, &requests[at], found - at, out)
                     if played:
                         if self.must_stop():
                             return reader.leave(requests[at + played - 1].end)
@@ -325,9 +325,9 @@ cdef class Engine:
                     self.core.ran_count += 1
                     self.last_op = requests[at].op
                     self.runs += 1
-                    if out.size + self.long_bytes > self.replies_max:
+                    if out.size + self.large_bytes > self.replies_max:
                         self.large = True
-                        self.core.note_ran()
+                        self.core.record_batch_time()
                         return reader.leave(requests[at].end)
                     continue
                 elif mine and self.call(&requests[at], out):
@@ -337,53 +337,53 @@ cdef class Engine:
                 if others is None:
                     others = []
                 others.append(self.list_of(&requests[at]))
-                read += requests[at].end - requests[at].begin + (0 if requests[at].begin else reader.texts_bytes())
-                if not self.authenticated or len(others) >= HANDED_OVER_MAX_COUNT:
-                    self.hand_over(others, read, out)
+                read += requests[at].end - requests[at].begin + (0 if requests[at].begin else reader.large_args_bytes())
+                if not self.authenticated or len(others) >= FALLBACK_MAX_COUNT:
+                    self.run_in_python(others, read, out)
                     read = 0
                     others = None
                     if self.must_stop():
                         return reader.leave(requests[at].end)
-            self.core.note_ran()
-            reader.keep_arguments()
-            if status == ODD:
+            self.core.record_batch_time()
+            reader.discard_complete()
+            if status == PARSE_UNUSUAL:
                 if others:
-                    self.hand_over(others, read, out)
+                    self.run_in_python(others, read, out)
                     read = 0
                     others = None
                     if self.must_stop():
                         return reader.leave(reader.begin)
-                status = self.run_odd(base, size, out)
+                status = self.run_unusual(base, size, out)
                 if self.must_stop():
                     return reader.begin
         if others:
-            self.hand_over(others, read, out)
+            self.run_in_python(others, read, out)
             read = 0
         return reader.begin
 
-    cdef inline bint sets_out(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
+    cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
         """Try to start a pending batch with requests that are for other nodes, a reply barrier or a Raft log."""
         if self.table.direct:
-            return self.owns != NULL and is_away(self, &requests[at]) and set_out(self, base, size, requests, at, found)
+            return self.owns != NULL and is_remote(self, &requests[at]) and start_pending_batch(self, base, size, requests, at, found)
         if self.router is None:
             return False
         if self.table.logged:
-            return set_out_for_log(self, base, size, requests, at, found)
-        return self.table.guarded and set_out(self, base, size, requests, at, found)
+            return start_log_batch(self, base, size, requests, at, found)
+        return self.table.guarded and start_pending_batch(self, base, size, requests, at, found)
 
-    cdef int run_odd(self, const char* base, size_t size, Output* out) except -2:
+    cdef int run_unusual(self, const char* base, size_t size, OutputBuffer* out) except -2:
         """Parse an unusual request with the Python parser. Return PARSE_COMPLETE on success."""
-        cdef Reader reader = self.reader
+        cdef RequestParser reader = self.reader
         cdef size_t begin = reader.begin
         cdef size_t length = size - begin
         cdef const char* end = NULL
-        if reader.texts is not None and not begin:
+        if reader.large_args is not None and not begin:
             # Earlier large arguments are not in the buffer. Any unusual argument is an error, so parse only that one.
             fault = self.parser.first(b"*1\r\n" + PyBytes_FromStringAndSize(base + reader.cursor, size - reader.cursor))[2]
             if fault is None:
-                return MORE
+                return PARSE_INCOMPLETE
             self.refuse(fault, out)
-            return ODD
+            return PARSE_UNUSUAL
         if not reader.missing:
             # Pass only the first line, which is decisive: the rest may be large.
             end = <const char*>memchr(base + begin, c"\r" if base[begin] == c"*" else c"\n", length)
@@ -393,100 +393,100 @@ cdef class Engine:
                 reader.restart(begin + 6)
                 self.core.ran[self.core.ran_count] = self.last_op = PING
                 self.core.ran_count += 1
-                self.core.note_ran()
+                self.core.record_batch_time()
                 self.runs += 1
                 add(out, b"+PONG\r\n", 7)
-                return WHOLE
+                return PARSE_COMPLETE
         if end != NULL:
             length = min(length, <size_t>(end - base) - begin + 2)
         request, used, fault = self.parser.first(PyBytes_FromStringAndSize(base + begin, length))
         if fault is not None:
             reader.restart(size)
             self.refuse(fault, out)
-            return ODD
+            return PARSE_UNUSUAL
         if request is None:
             reader.restart(begin)
-            return MORE
+            return PARSE_INCOMPLETE
         reader.restart(begin + <size_t>used)
         if request:
-            self.hand_over([request], <size_t>used, out)
-        return WHOLE
+            self.run_in_python([request], <size_t>used, out)
+        return PARSE_COMPLETE
 
-    cdef int refuse(self, fault, Output* out) except -1:
+    cdef int refuse(self, fault, OutputBuffer* out) except -1:
         """Reply with a protocol error and close the connection."""
-        self.take_replies(self.other.refuse(fault), out)
+        self.add_python_replies(self.python_engine.refuse(fault), out)
         return 0
 
     cdef list list_of(self, Request* request):
         cdef Argument* arguments = &self.reader.arguments[request.first]
         cdef int at
-        return [self.reader.text_of(&arguments[at]) for at in range(request.count)]
+        return [self.reader.bytes_of(&arguments[at]) for at in range(request.count)]
 
-    cdef int hand_over(self, list requests, size_t size, Output* out) except -1:
+    cdef int run_in_python(self, list requests, size_t size, OutputBuffer* out) except -1:
         """Run requests in the Python engine."""
         self.note()
         if self.queue is not None:
-            tell_queue(self)
-        self.core.note_ran()
+            move_transaction_to_python(self)
+        self.core.record_batch_time()
         self.core.has_called = True
-        self.take_replies(self.other.run(requests, self.last_ms, size), out)
+        self.add_python_replies(self.python_engine.run(requests, self.last_ms, size), out)
         self.core.since_ns = monotonic_ns()
         return 0
 
-    cdef int take_replies(self, replies, Output* out) except -1:
+    cdef int add_python_replies(self, replies, OutputBuffer* out) except -1:
         cdef bytes text
         for text in (replies if type(replies) is list else (replies,)):
-            self.add_text(text, out)
-        if out.size + self.long_bytes > self.replies_max:
+            self.add_reply_data(text, out)
+        if out.size + self.large_bytes > self.replies_max:
             self.large = True
-        self.look_again()
+        self.refresh_cached_state()
         return 0
 
-    cdef int add_text(self, bytes text, Output* out) except -1:
+    cdef int add_reply_data(self, bytes text, OutputBuffer* out) except -1:
         """Append reply data. A large string is passed on without a copy."""
-        if PyBytes_GET_SIZE(text) <= LONG_VALUE_BYTES:
+        if PyBytes_GET_SIZE(text) <= INLINE_MAX_BYTES:
             return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-        if self.long_texts is None:
-            self.long_texts = []
-        self.long_texts.append((out.size, text))
-        self.long_bytes += PyBytes_GET_SIZE(text)
+        if self.large_strings is None:
+            self.large_strings = []
+        self.large_strings.append((out.size, text))
+        self.large_bytes += PyBytes_GET_SIZE(text)
         return 0
 
-    cdef int look_again(self) except -1:
+    cdef int refresh_cached_state(self) except -1:
         """Reload the cached connection state after Python code has run."""
         session = self.session
         self.router = self.core.server.router
         self.authenticated = session.authenticated
         rights = session.account.permissions
         if rights is not self.permissions:
-            self.see_rights(rights)
+            self.refresh_rights(rights)
         self.resp3 = session.resp == 3
         self.clustered = session.clustered
         self.scripted = session.scripted
         self.closing = session.closing
-        self.waits = self.pending is not None or self.other.stalled
+        self.waits = self.pending is not None or self.python_engine.stalled
         self.listens = bool(session.channels)
         self.tracks = session.tracking is not None and not session.forwarded
         self.reader.arguments_max = 1048576 if self.authenticated else 1024
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
         transaction = session.transaction
-        self.queue = <Queue>transaction if type(transaction) is Queue else None
-        self.plain = self.authenticated and session.is_plain and not self.other.is_sampled and transaction is self.queue
+        self.queue = <Transaction>transaction if type(transaction) is Transaction else None
+        self.plain = self.authenticated and session.is_plain and not self.python_engine.is_sampled and transaction is self.queue
         if self.router is not None:
             self.relays = self.plain and self.router.relays
             self.plain = self.plain and not self.relays
             self.ring, self.handover = self.router.decisive
-        return self.see_store()
+        return self.refresh_store()
 
-    cdef int see_store(self) except -1:
+    cdef int refresh_store(self) except -1:
         """Reload the selected store."""
         self.store = self.session.store
-        self.table = getattr(self.store, "table", self.core.nothing)
+        self.table = getattr(self.store, "table", self.core.empty_table)
         if self.router is not None:
-            self.see_owned()
+            self.refresh_owned_slots()
         return 0
 
-    cdef int see_rights(self, rights) except -1:
+    cdef int refresh_rights(self, rights) except -1:
         """Cache the permissions of the client's user."""
         cdef bytes prefix
         cdef int at
@@ -504,7 +504,7 @@ cdef class Engine:
             self.prefix_sizes[at] = PyBytes_GET_SIZE(prefix)
         return 0
 
-    cdef inline int see_owned(self) except -1:
+    cdef inline int refresh_owned_slots(self) except -1:
         """Reload the slots that this node serves."""
         self.view = self.ring.view
         self.primaries = None
@@ -527,24 +527,24 @@ cdef class Engine:
         cdef int at, found = 0, most = BATCH_COUNT if self.authenticated else 1
         while found < most:
             status[0] = self.reader.read(base, size, &requests[found])
-            if status[0] != WHOLE:
+            if status[0] != PARSE_COMPLETE:
                 break
             self.identify(&requests[found])
-            fetch_slot(root, requests[found].slot)
+            prefetch_slot(root, requests[found].slot)
             found += 1
         if found > 1:
-            for at in range(min(found, <int>PLACE_LEAD_COUNT)):
-                fetch_place(root, requests[at].slot, requests[at].hashed)
+            for at in range(min(found, <int>BUCKET_LEAD_COUNT)):
+                prefetch_bucket(root, requests[at].slot, requests[at].hashed)
             for at in range(min(found, <int>RECORD_LEAD_COUNT)):
-                fetch_record(root, requests[at].slot, requests[at].hashed)
+                prefetch_record(root, requests[at].slot, requests[at].hashed)
         return found
 
-    cdef inline void fetch_ahead(self, Request* requests, int at, int count) noexcept:
+    cdef inline void prefetch_ahead(self, Request* requests, int at, int count) noexcept:
         """Prefetch for requests later in the batch."""
-        if at + PLACE_LEAD_COUNT < count:
-            fetch_place(&self.table.root, requests[at + PLACE_LEAD_COUNT].slot, requests[at + PLACE_LEAD_COUNT].hashed)
+        if at + BUCKET_LEAD_COUNT < count:
+            prefetch_bucket(&self.table.root, requests[at + BUCKET_LEAD_COUNT].slot, requests[at + BUCKET_LEAD_COUNT].hashed)
         if at + RECORD_LEAD_COUNT < count:
-            fetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
+            prefetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
 
     cdef inline int identify(self, Request* request) except -1:
         """Set a request's opcode and the slot and hash of its first key."""
@@ -553,13 +553,13 @@ cdef class Engine:
         cdef int place
         request.op = self.core.op_of(arguments)
         request.slot = request.hashed = 0
-        if request.op >= 0 and request.count > 1 and self.core.parts[request.op] is not None:
-            request.op = self.core.part_of(request.op, &arguments[1])
+        if request.op >= 0 and request.count > 1 and self.core.subcommand_ops[request.op] is not None:
+            request.op = self.core.subcommand_op(request.op, &arguments[1])
         if request.op >= 0 and request.count > 1:
-            place = self.core.key_at[request.op]
+            place = self.core.key_index[request.op]
             key = &arguments[min(place, request.count - 1) if place > 0 else max(1, request.count + place)]
-            request.slot = slot_of(key.at, key.size)
-            request.hashed = hash_of(key.at, key.size)
+            request.slot = slot_of(key.ptr, key.size)
+            request.hashed = hash_of(key.ptr, key.size)
         return 0
 
     cdef int prepare_keys(self, Request* request, int first, int step, Request* keys) noexcept:
@@ -573,24 +573,24 @@ cdef class Engine:
             keys[count].op = request.op
             keys[count].count = 2
             keys[count].first = request.first + at - 1
-            keys[count].slot = slot_of(a[at].at, a[at].size)
-            keys[count].hashed = hash_of(a[at].at, a[at].size)
+            keys[count].slot = slot_of(a[at].ptr, a[at].size)
+            keys[count].hashed = hash_of(a[at].ptr, a[at].size)
             count += 1
             at += step
-        self.fetch_for(keys, count)
+        self.prefetch_all(keys, count)
         return count
 
-    cdef void fetch_for(self, Request* requests, int count) noexcept:
+    cdef void prefetch_all(self, Request* requests, int count) noexcept:
         """Prefetch the records of several requests together."""
         cdef int at
         if count < 3:
             return
         for at in range(count):
-            fetch_slot(&self.table.root, requests[at].slot)
+            prefetch_slot(&self.table.root, requests[at].slot)
         for at in range(count):
-            fetch_place(&self.table.root, requests[at].slot, requests[at].hashed)
+            prefetch_bucket(&self.table.root, requests[at].slot, requests[at].hashed)
         for at in range(count):
-            fetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
+            prefetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
 
     cdef inline bint runs_here(self, Request* request) except -1:
         """Return whether a command may run on the local table, judging without a key lookup."""
@@ -601,14 +601,14 @@ cdef class Engine:
             return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
         if self.queue is not None:
             return True
-        if (self.allows != NULL and not self.has_right(request)) or competes_with_waiters(self, request):
+        if (self.allows != NULL and not self.is_permitted(request)) or competes_with_waiters(self, request):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True
         arguments = &self.reader.arguments[request.first]
         if not (self.core.has_slot[request.op] or family_of(request.op) == FAMILY_MULTI_KEY):
             if key_layout(request.op) != KEYS_STREAMS:
-                return request.op == self.core.publish_op or share_own_slot(self, request, arguments)
+                return request.op == self.core.publish_op or keys_in_one_owned_slot(self, request, arguments)
             if not names_one_stream(request, arguments):
                 return False
         if self.owns != NULL and not self.owns[request.slot]:
@@ -616,7 +616,7 @@ cdef class Engine:
         if family_of(request.op) == FAMILY_MULTI_KEY:
             at = 3 if key_layout(request.op) == KEYS_PAIRS else 2
             while at < request.count:
-                slot = slot_of(arguments[at].at, arguments[at].size)
+                slot = slot_of(arguments[at].ptr, arguments[at].size)
                 # In Redis Cluster mode all keys must share a slot. The keys of MSETNX always must.
                 if (self.clustered or request.op == MSETNX) and slot != request.slot:
                     return False
@@ -625,7 +625,7 @@ cdef class Engine:
                 at += 2 if key_layout(request.op) == KEYS_PAIRS else 1
         return True
 
-    cdef inline bint has_right(self, Request* request) noexcept:
+    cdef inline bint is_permitted(self, Request* request) noexcept:
         """Return True if the user is certainly allowed to run a command."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int at = 1, last = 1, step = 1
@@ -641,22 +641,22 @@ cdef class Engine:
     cdef inline bint is_prefixed(self, Argument* key) noexcept:
         cdef int at
         for at in range(self.prefixes_count):
-            if key.size >= self.prefix_sizes[at] and not memcmp(key.at, self.prefixes[at], self.prefix_sizes[at]):
+            if key.size >= self.prefix_sizes[at] and not memcmp(key.ptr, self.prefixes[at], self.prefix_sizes[at]):
                 return True
         return False
 
     # Commands
 
-    cdef bint call(self, Request* request, Output* out) except -1:
+    cdef bint call(self, Request* request, OutputBuffer* out) except -1:
         """Call the command's Python function directly. Return False if it needs the full Python engine."""
-        cdef Core core = self.core
+        cdef SharedState core = self.core
         cdef int op = request.op
         cdef int64_t took, now, hits, misses
         function = core.functions[op]
-        if function is None or not core.least[op] <= request.count <= core.most[op] or (core.grows[op] and not self.has_room()):
+        if function is None or not core.minimum[op] <= request.count <= core.maximum[op] or (core.grows[op] and not self.ensure_memory()):
             return False
         if core.ran_count:
-            core.note_ran()
+            core.record_batch_time()
         hits, misses = self.table.hits, self.table.misses
         session, arguments = self.session, self.list_of(request)
         core.has_called = True
@@ -670,20 +670,20 @@ cdef class Engine:
         except Exception as failure:
             reply = core.explain(session, core.entries[op], failure)
         if op == core.select_op:
-            self.see_store()
+            self.refresh_store()
         elif core.changes_session[op]:
-            self.look_again()
+            self.refresh_cached_state()
         now = monotonic_ns()
         took = max(<int64_t>0, now - core.since_ns)
         core.since_ns = now
         if reply is None:
-            self.take_replies(self.other.answer_later(arguments, took), out)
+            self.add_python_replies(self.python_engine.answer_later(arguments, took), out)
             return True
-        if core.blocks[op] and reply in _NOTHING and core.entries[op].blocks.seconds(arguments) is not None:
+        if core.blocks[op] and reply in _NIL_REPLIES and core.entries[op].blocks.seconds(arguments) is not None:
             # The Python engine retries the command and blocks.
             self.table.hits, self.table.misses = hits, misses
             return False
-        core.note_one(op, took)
+        core.record_time(op, took)
         self.last_op = op
         self.runs += 1
         if took >= core.slow_ns:
@@ -695,15 +695,15 @@ cdef class Engine:
         if type(reply) is bytes:
             if PyBytes_AS_STRING(reply)[0] == c"-":
                 core.server.count_error(core.entries[op])
-            self.add_text(reply, out)
+            self.add_reply_data(reply, out)
         else:
             for text in reply:
-                self.add_text(text, out)
-        if out.size + self.long_bytes > self.replies_max:
+                self.add_reply_data(text, out)
+        if out.size + self.large_bytes > self.replies_max:
             self.large = True
         return True
 
-    cdef bint execute(self, Request* request, Output* out) except -1:
+    cdef bint execute(self, Request* request, OutputBuffer* out) except -1:
         """Run a compiled command. Return False, with nothing changed, to fall back to Python."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int op = request.op, count = request.count
@@ -711,9 +711,9 @@ cdef class Engine:
         if op == GET:
             if count != 2 or not self.find(request, &record):
                 return False
-            return self.answer_value(record, out)
+            return self.reply_value(record, out)
         if op == SET:
-            if count < 3 or not self.has_room():
+            if count < 3 or not self.ensure_memory():
                 return False
             if count > 3:
                 return set_with_options(self, request, a, out)
@@ -724,7 +724,7 @@ cdef class Engine:
             if count == 1:
                 add(out, b"+PONG\r\n", 7)
             elif count == 2:
-                add_bulk(out, a[1].at, a[1].size)
+                add_bulk(out, a[1].ptr, a[1].size)
             else:
                 return False
             return True
@@ -733,24 +733,24 @@ cdef class Engine:
         if op >= OPS_COUNT:
             if op == self.core.publish_op:
                 return publish(self, CHANNEL_KIND, request, a, out)
-            return self.core.part[op] and run_part(self, self.core.part[op], request, a, out)
+            return self.core.subcommand_id[op] and run_subcommand(self, self.core.subcommand_id[op], request, a, out)
         if count < 2 and key_layout(op) != KEYS_NONE:
             return False
         cdef int family = family_of(op)
         if family == FAMILY_MULTI_KEY:
             return run_on_many(self, request, a, out)
         if family == FAMILY_STRING_WRITE:
-            return self.has_room() and change_string(self, request, a, out)
+            return self.ensure_memory() and change_string(self, request, a, out)
         if family == FAMILY_EXPIRY:
-            return end_key(self, request, a, out)
+            return run_expiry_command(self, request, a, out)
         if family in (FAMILY_SET_ALGEBRA, FAMILY_LIST_MOVE, FAMILY_BITMAP, FAMILY_KEYSPACE):
-            return run_on_several(self, request, a, out)
+            return run_multi_key(self, request, a, out)
         if family in (FAMILY_ZSET_ALGEBRA, FAMILY_ZSET_POP, FAMILY_GEO_SEARCH):
             return run_on_sorted_sets(self, request, a, out)
         if family == FAMILY_STREAM_READ:
             return read_stream(self, request, a, out)
         if family == FAMILY_HYPERLOGLOG:
-            return run_on_log(self, request, a, out)
+            return run_hyperloglog(self, request, a, out)
         if family in (FAMILY_HASH, FAMILY_SET, FAMILY_LIST, FAMILY_ZSET, FAMILY_STREAM):
             return run_on_packed(self, request, a, out)
         return read_string(self, request, a, out)
@@ -761,11 +761,11 @@ cdef class Engine:
         """Look up the first key and set `found` to its live record or NULL. Return False to fall back to Python."""
         cdef Table table = self.table
         cdef Argument* key = &self.reader.arguments[request.first + 1]
-        cdef Record* record = table.find_in(request.slot, request.hashed, key.at, key.size)
+        cdef Record* record = table.find_in(request.slot, request.hashed, key.ptr, key.size)
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
             if table.lapsed is not None or table.guarded or (table.dirty is not None and not table.alone):
                 return False
-            table.remove(key.at, key.size, request.slot, request.hashed)
+            table.remove(key.ptr, key.size, request.slot, request.hashed)
             table.expired += 1
             record = NULL
         found[0] = record
@@ -776,81 +776,81 @@ cdef class Engine:
     ) except -1:
         """Write a value with a new stamp."""
         cdef Table table = self.table
-        if value.size <= LONG_VALUE_BYTES:
+        if value.size <= INLINE_MAX_BYTES:
             return table.set(key, value, deadline, slot, hashed, kind)
         # `put` stores it as an object.
         table.clock += 1
-        return table.note_set(key, slot, table.put(text_of(key), self.reader.text_of(value), deadline, stamp_from(table.clock, table.own)))
+        return table.note_set(key, slot, table.put(bytes_of(key), self.reader.bytes_of(value), deadline, stamp_from(table.clock, table.own)))
 
-    cdef inline void count_look(self, Record* record) noexcept:
+    cdef inline void count_lookup(self, Record* record) noexcept:
         if record == NULL:
             self.table.misses += 1
         else:
             self.table.hits += 1
 
-    cdef inline int answer_nil(self, Output* out) except -1:
+    cdef inline int reply_nil(self, OutputBuffer* out) except -1:
         if self.resp3:
             return add(out, b"_\r\n", 3)
         return add(out, b"$-1\r\n", 5)
 
-    cdef inline bint answer_value(self, Record* record, Output* out) except -1:
+    cdef inline bint reply_value(self, Record* record, OutputBuffer* out) except -1:
         """Reply with a string value and record the access. Return False to fall back to Python."""
         if record == NULL:
             self.table.misses += 1
-            self.answer_nil(out)
+            self.reply_nil(out)
             return True
-        if not is_text(record):
+        if not is_string(record):
             return False
         self.table.hits += 1
         self.table.count_use(record)
         if record.value_size == OBJECT:
             text = value_of(record)
             add_number(out, c"$", PyBytes_GET_SIZE(text))
-            self.add_text(text, out)
+            self.add_reply_data(text, out)
             add(out, b"\r\n", 2)
         else:
-            add_bulk(out, value_at(record), record.value_size)
+            add_bulk(out, value_ptr(record), record.value_size)
         return True
 
-    cdef inline bint has_room(self) except -1:
+    cdef inline bint ensure_memory(self) except -1:
         """Evict if needed before a write. Return False if memory is full or Python must decide."""
         cdef Memory memory = self.core.memory
         if self.table.limit or (memory.bound and memory.used + memory.beside > memory.bound):
-            return self.make_room()
+            return self.ensure_memory_slow()
         return True
 
-    cdef bint make_room(self) except -1:
+    cdef bint ensure_memory_slow(self) except -1:
         """The slow path of `ensure_memory`."""
         if self.scripted:
             # Memory was checked when the script began, and its keys must not be evicted while it runs.
             return True
-        return self.make_some_room()
+        return self.evict_to_fit()
 
-    cdef bint make_some_room(self) except -1:
+    cdef bint evict_to_fit(self) except -1:
         cdef Memory memory = self.core.memory
         cdef Table table = self.table
         cdef int64_t before
         cdef int tries, gone
-        if not table.limit and table.policy and 2 * table.taken > memory.used:
+        if not table.limit and table.policy and 2 * table.bytes_used > memory.used:
             if memory.used <= memory.ahead:
                 return True
             for tries in range(1, EVICTIONS_MAX_COUNT + 1):
                 before, gone = memory.used, 0
                 # Free removed data before evicting live records.
-                if not (table.has_rest() and table.release(RELEASED_COUNT)) and not self.shed_tombstones():
+                if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not self.shed_tombstones():
                     gone = evict(table)
                     if not gone:
                         break
                 if memory.used + memory.beside <= memory.bound:
-                    memory.least, memory.ahead = INT64_MOST, 0
+                    memory.minimum, memory.ahead = MAX_INT64, 0
                     return True
-                if (tries >= EVICTIONS_LEAST_COUNT or gone > EVICTIONS_LEAST_COUNT) and memory.used <= memory.least:
+                if (tries >= EVICTIONS_MIN_COUNT or gone > EVICTIONS_MIN_COUNT) and memory.used <= memory.minimum:
                     # The limit was lowered, and a write must not wait until it is met. Each write reduces usage, as does
                     # `Keyspace.tend`. One sample of a large table frees enough that the next few writes need no eviction.
-                    memory.least = memory.used
-                    memory.ahead = memory.used + (before - memory.used) // 2 if gone > 2 * EVICTIONS_LEAST_COUNT else 0
+                    memory.minimum = memory.used
+                    memory.ahead = memory.used + (before - memory.used) // 2 if gone > 2 * EVICTIONS_MIN_COUNT else 0
                     return True
-            memory.least, memory.ahead = memory.used, 0
+            memory.minimum, memory.ahead = memory.used, 0
         return self.core.keyspace.make_room(self.session.store)
 
     cdef inline bint shed_tombstones(self) except -1:
@@ -861,7 +861,7 @@ cdef class Engine:
         if table.dirty is None or table.alone:
             return False
         before = table.deleted.used_bytes
-        if before * (TOMBSTONES_SHARE - 1) <= table.taken:
+        if before * (TOMBSTONES_SHARE - 1) <= table.bytes_used:
             return False
         shed = self.store.shed_tombstones()
         self.core.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before

@@ -44,7 +44,7 @@ cdef extern from "unistd.h" nogil:
     long syscall(long number, ...)
 
 # The kernel's timespec, whose seconds have 64 bits on every platform.
-cdef struct Pause:
+cdef struct KernelTimespec:
     int64_t seconds
     int64_t nanoseconds
 
@@ -52,18 +52,18 @@ cdef enum:
     # epoll_wait with a timeout in nanoseconds (Linux 5.11+). Called by number because libc may be older than the kernel.
     EPOLL_PWAIT2 = 441
     EVENTS_COUNT = 256
-    TURN_NS = 1000000
+    ITERATION_NS = 1000000
     # If a timer is due sooner than this, the iteration ends as soon as no socket is ready.
-    AWAITED_NS = 5000000
+    TIMER_SOON_NS = 5000000
     # A client usually sends its next request soon after a reply. Waiting for it here is cheaper than a reactor iteration, but
     # delays the reactor's own timers and sockets by as much.
-    PATIENCE_NS = 200000
+    NEXT_REQUEST_WAIT_NS = 200000
     READ_BYTES = 32768
     # Small reads of this many clients are batched, so that each record is prefetched while earlier requests run.
     READS_MAX_COUNT = 32
-    GATHERED_BYTES = 8192
+    READ_BATCH_BYTES = 8192
     # Replies are sent together, up to this size: the first one wakes a sleeping client, which costs as much as 15 SETs.
-    HELD_REPLIES_BYTES = 1 << 17
+    BUFFERED_REPLIES_BYTES = 1 << 17
     PEER_READ_BYTES = 1 << 18
     # A client that sends this much at once is busy. Other clients are served before and between busy ones.
     BUSY_READ_BYTES = 8192
@@ -92,17 +92,17 @@ cdef inline int64_t monotonic_ns() noexcept nogil:
 cdef struct Read:
     # Data read from a client, with the slot and hash of what is probably its first key.
     int fd
-    const char* at
+    const char* ptr
     size_t size
     uint32_t slot
     uint64_t hashed
 
 
-cdef class Door
+cdef class EventLoop
 
 
 @cython.final
-cdef class Line:
+cdef class ClientConnection:
     """A client connection served by the event loop.
 
     Args:
@@ -116,11 +116,11 @@ cdef class Line:
     # Sequence number of a busy client's last read; 0 if it is not busy.
     cdef int64_t busy
     # The event loop that served it last.
-    cdef Door door
+    cdef EventLoop loop
     cdef int fd
     # Its replies in the event loop's buffer.
-    cdef const char* held
-    cdef size_t held_size
+    cdef const char* buffered
+    cdef size_t buffered_size
 
     def __cinit__(self, Engine engine, protocol):
         self.engine = engine
@@ -136,27 +136,27 @@ cdef class Line:
 
     cdef inline int release(self) except -1:
         """Send the buffered replies. Must precede any other use of the socket."""
-        cdef size_t size = self.held_size
+        cdef size_t size = self.buffered_size
         if size:
-            self.held_size = 0
-            self.engine.core.sent += self.write(self.held, size)
+            self.buffered_size = 0
+            self.engine.core.sent += self.write(self.buffered, size)
         return 0
 
     cdef ssize_t write(self, const char* data, size_t size) except -1:
         """Send data and return the number of bytes sent. After a partial write, the protocol takes over the connection."""
         cdef ssize_t sent = max(<ssize_t>0, send(self.fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
         if <size_t>sent < size:
-            self.door.lines[self.fd] = None
+            self.loop.clients[self.fd] = None
             self.protocol.push(PyBytes_FromStringAndSize(data + sent, size - sent))
         return sent
 
     cdef inline bint is_open(self):
         """Return whether the event loop currently serves this connection."""
-        return self.door is not None and self.door.lines[self.fd] is self
+        return self.loop is not None and self.loop.clients[self.fd] is self
 
 
 @cython.final
-cdef class Door:
+cdef class EventLoop:
     """Serves ready sockets.
 
     Args:
@@ -170,19 +170,19 @@ cdef class Door:
 
     cdef int epoll
     # Client and peer connections, indexed by descriptor.
-    cdef list lines, peers
+    cdef list clients, peers
     # Reads that have not run yet, their connections, and the bytes that they use in the buffer.
-    cdef char[GATHERED_BYTES + READ_BYTES] buffer
+    cdef char[READ_BATCH_BYTES + READ_BYTES] buffer
     cdef Read[READS_MAX_COUNT] reads
     cdef list readers
-    cdef size_t gathered
+    cdef size_t read_size
     # Replies to send at the end of the round, their connections, and the bytes that they use in the buffer.
-    cdef char[HELD_REPLIES_BYTES] replies
-    cdef list answered
-    cdef size_t held_size
+    cdef char[BUFFERED_REPLIES_BYTES] replies
+    cdef list replied
+    cdef size_t buffered_size
     cdef char* peer_buffer
     # True while this iteration has needed only the fast path.
-    cdef bint calm
+    cdef bint fast_path_only
     # True during a round.
     cdef bint serving
     cdef int64_t busy_reads
@@ -191,16 +191,16 @@ cdef class Door:
     cdef public bint lively
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
-    cdef int64_t told_ns
+    cdef int64_t flushed_ns
     # A timerfd that interrupts a long wait to flush changes (-1 if waits are short), and its last expiry time.
     cdef int timer
     cdef int64_t timer_ns
     # The forward queue to flush at the end of the round, or None.
-    cdef Post post
+    cdef ForwardQueue post
     # True if a callback waits for the end of this iteration; the loop then does not wait for requests.
-    cdef bint awaited
+    cdef bint has_pending_call
 
-    def __cinit__(self, int epoll, double patience=PATIENCE_NS / 1e9, double longest=0):
+    def __cinit__(self, int epoll, double patience=NEXT_REQUEST_WAIT_NS / 1e9, double longest=0):
         cdef epoll_event event
         self.epoll, self.timer = epoll, -1
         if longest:
@@ -212,8 +212,8 @@ cdef class Door:
         self.patience_ns, self.longest_ns = <int64_t>(patience * 1e9), <int64_t>((longest or patience) * 1e9)
         self.changed = {}
         self.readers = []
-        self.answered = []
-        self.lines = []
+        self.replied = []
+        self.clients = []
         self.peers = []
 
     def __dealloc__(self):
@@ -221,14 +221,14 @@ cdef class Door:
         if self.timer > 0:
             close(self.timer)
 
-    def open(self, int fd, Line line):
+    def open(self, int fd, ClientConnection line):
         """Start serving a client connection."""
-        while len(self.lines) <= fd:
-            self.lines.append(None)
-        self.lines[fd] = line
-        line.door, line.fd = self, fd
+        while len(self.clients) <= fd:
+            self.clients.append(None)
+        self.clients[fd] = line
+        line.loop, line.fd = self, fd
 
-    def open_peer(self, int fd, PeerLine line):
+    def open_peer(self, int fd, PeerConnection line):
         """Start reading a peer connection."""
         if self.peer_buffer == NULL:
             self.peer_buffer = <char*>malloc(PEER_READ_BYTES)
@@ -241,28 +241,28 @@ cdef class Door:
 
     def close(self, int fd):
         """Stop serving a connection; its events go to Python."""
-        if fd < len(self.lines) and self.lines[fd] is not None:
-            (<Line>self.lines[fd]).release()
-            self.lines[fd] = None
+        if fd < len(self.clients) and self.clients[fd] is not None:
+            (<ClientConnection>self.clients[fd]).release()
+            self.clients[fd] = None
         if fd < len(self.peers) and self.peers[fd] is not None:
-            (<PeerLine>self.peers[fd]).fd = -1
+            (<PeerConnection>self.peers[fd]).fd = -1
             self.peers[fd] = None
 
     cpdef end_within(self, double seconds):
         """End this iteration in time for a timer that is due in `seconds`."""
-        if seconds * 1e9 < AWAITED_NS:
-            self.awaited = True
+        if seconds * 1e9 < TIMER_SOON_NS:
+            self.has_pending_call = True
         else:
             self.end_ns = min(self.end_ns, monotonic_ns() + <int64_t>(seconds * 1e9))
 
-    cdef inline int mind_calls(self, Core core) except -1:
+    cdef inline int check_python_calls(self, SharedState core) except -1:
         """Shorten the iteration if Python ran a command: a plug-in may have scheduled work on the reactor."""
         if core.has_called:
             core.has_called = False
-            self.end_ns = min(self.end_ns, monotonic_ns() + TURN_NS)
+            self.end_ns = min(self.end_ns, monotonic_ns() + ITERATION_NS)
         return 0
 
-    def serve(self, double seconds=TURN_NS / 1e9, bint waits=False):
+    def serve(self, double seconds=ITERATION_NS / 1e9, bint waits=False):
         """Serve sockets for up to `seconds`. Return early with the events that Python must handle, if there are any.
 
         With ``waits``, the first poll may block.
@@ -271,9 +271,9 @@ cdef class Door:
         cdef list others = None
         cdef int64_t began = monotonic_ns(), end = began + <int64_t>(seconds * 1e9), now
         self.end_ns = end
-        self.calm = True
-        self.awaited = False
-        cdef int count = self.next(events, end - began if waits else 0)
+        self.fast_path_only = True
+        self.has_pending_call = False
+        cdef int count = self.poll(events, end - began if waits else 0)
         if waits and not count:
             self.lively = False
         while count > 0:
@@ -281,18 +281,18 @@ cdef class Door:
             now = monotonic_ns()
             self.lively = now - self.served_ns < self.patience_ns
             self.served_ns = now
-            if self.changed and now >= self.told_ns + TURN_NS:
+            if self.changed and now >= self.flushed_ns + ITERATION_NS:
                 # One flush costs as much as many changes, so changes are batched for 1 ms.
-                self.tell()
-            end = min(self.end_ns, began + TURN_NS) if self.awaited else self.end_ns
+                self.flush_changes()
+            end = min(self.end_ns, began + ITERATION_NS) if self.has_pending_call else self.end_ns
             # Return to the reactor for its timers, its socket events and deferred work.
-            if others or not self.calm or now >= end:
+            if others or not self.fast_path_only or now >= end:
                 break
-            if self.changed and self.lively and not self.awaited:
-                self.have_told()
-            count = self.next(events, end - now)
+            if self.changed and self.lively and not self.has_pending_call:
+                self.arm_flush_timer()
+            count = self.poll(events, end - now)
         if self.changed:
-            self.tell()
+            self.flush_changes()
         return others or ()
 
     def recover(self, error):
@@ -300,33 +300,33 @@ cdef class Door:
 
         Clients whose requests were read but may not have run are disconnected. Sockets that were not read are still ready.
         """
-        cdef Line line
+        cdef ClientConnection line
         readers, self.readers = self.readers, []
-        self.gathered = 0
+        self.read_size = 0
         self.lively = False
         self.end_round()
         for line in readers:
             if line.is_open():
-                self.lines[line.fd] = None
+                self.clients[line.fd] = None
             line.protocol.failed(error)
 
-    cdef void have_told(self) noexcept:
+    cdef void arm_flush_timer(self) noexcept:
         """Arm the timer that flushes pending changes to replicas if no request arrives first.
 
         A shorter epoll timeout would make the kernel set its timer twice per request; this sets it once per millisecond.
         """
         cdef itimerspec when
-        cdef int64_t late_ns = self.told_ns + TURN_NS + TURN_NS // 2
+        cdef int64_t late_ns = self.flushed_ns + ITERATION_NS + ITERATION_NS // 2
         if self.timer >= 0 and self.timer_ns != late_ns:
             self.timer_ns = late_ns
             memset(&when, 0, sizeof(when))
             when.it_value.tv_sec, when.it_value.tv_nsec = late_ns // 1000000000, late_ns % 1000000000
             timerfd_settime(self.timer, TFD_TIMER_ABSTIME, &when, NULL)
 
-    cdef int tell(self) except -1:
+    cdef int flush_changes(self) except -1:
         """Send pending changes to replicas. End the iteration if Python must handle any of them."""
         cdef Table table
-        self.told_ns = monotonic_ns()
+        self.flushed_ns = monotonic_ns()
         changed, self.changed = self.changed, {}
         try:
             for table, each in changed.items():
@@ -334,7 +334,7 @@ cdef class Door:
                     table.teller.tell(table)
             for table, each in changed.items():
                 if table.teller is None or table.teller.has_left(table):
-                    self.calm = False
+                    self.fast_path_only = False
                     each.changed()
         except BaseException:
             # Replicas and the disk must still get these changes: the next call tries again.
@@ -349,17 +349,17 @@ cdef class Door:
         self.serving = True
         for at in range(count):
             fd = events[at].data.fd
-            line = self.lines[fd] if fd < len(self.lines) else None
+            line = self.clients[fd] if fd < len(self.clients) else None
             if line is not None and events[at].events == <uint32_t>EPOLLIN:
-                if (<Line>line).busy:
+                if (<ClientConnection>line).busy:
                     events[busy] = events[at]
                     busy += 1
                     continue
-                if self.read(fd, <Line>line):
+                if self.read(fd, <ClientConnection>line):
                     continue
             elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
                 line = self.peers[fd]
-                if line is not None and self.serve_peer(fd, <PeerLine>line):
+                if line is not None and self.serve_peer(fd, <PeerConnection>line):
                     continue
             if fd == self.timer:
                 continue
@@ -383,43 +383,43 @@ cdef class Door:
 
     cdef int end_round(self) except -1:
         """Send the round's output. Forwarded requests go first, because clients wait for their responses."""
-        cdef Post post
+        cdef ForwardQueue post
         self.serving = False
         if self.post is not None:
             post, self.post = self.post, None
-            post.at_door, post.ends_round = False, True
+            post.loop_will_flush, post.ends_round = False, True
             try:
                 post.flush()
             finally:
                 post.ends_round = False
         return self.send_replies()
 
-    cdef inline int hold(self, Line line, Output* out) except -1:
+    cdef inline int append_to_buffer(self, ClientConnection line, OutputBuffer* out) except -1:
         """Buffer a client's replies so that they are sent together with those of other clients."""
-        if self.held_size + out.size > HELD_REPLIES_BYTES or len(self.answered) >= READS_MAX_COUNT:
+        if self.buffered_size + out.size > BUFFERED_REPLIES_BYTES or len(self.replied) >= READS_MAX_COUNT:
             self.send_replies()
-        line.held, line.held_size = &self.replies[self.held_size], out.size
-        memcpy(&self.replies[self.held_size], out.at, out.size)
-        self.held_size += out.size
-        self.answered.append(line)
+        line.buffered, line.buffered_size = &self.replies[self.buffered_size], out.size
+        memcpy(&self.replies[self.buffered_size], out.ptr, out.size)
+        self.buffered_size += out.size
+        self.replied.append(line)
         return 0
 
     cdef int send_replies(self) except -1:
-        cdef Line line
-        for line in self.answered:
+        cdef ClientConnection line
+        for line in self.replied:
             try:
                 line.release()
             except BaseException as error:
                 line.protocol.failed(error)
-        self.answered.clear()
-        self.held_size = 0
+        self.replied.clear()
+        self.buffered_size = 0
         return 0
 
-    cdef int next(self, epoll_event* events, int64_t most_ns) noexcept:
+    cdef int poll(self, epoll_event* events, int64_t most_ns) noexcept:
         """Poll for ready sockets, waiting briefly if requests are frequent. Return their number."""
-        cdef Pause pause
+        cdef KernelTimespec pause
         cdef int count
-        if self.awaited or not self.lively or most_ns <= 0:
+        if self.has_pending_call or not self.lively or most_ns <= 0:
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
         most_ns = min(most_ns, self.longest_ns)
         pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
@@ -440,7 +440,7 @@ cdef class Door:
             for at in range(1, count):
                 if self.busy_of(&events[at]) < self.busy_of(&events[next]):
                     next = at
-            if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <Line>self.lines[events[next].data.fd]):
+            if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd]):
                 if others is None:
                     others = []
                 others.append((events[next].data.fd, events[next].events))
@@ -453,13 +453,13 @@ cdef class Door:
 
     cdef inline int64_t busy_of(self, epoll_event* event):
         """Return the sequence number of a busy client's last read, or 0 if Python has taken over."""
-        cdef object line = self.lines[event.data.fd]
-        return 0 if line is None else (<Line>line).busy
+        cdef object line = self.clients[event.data.fd]
+        return 0 if line is None else (<ClientConnection>line).busy
 
-    cdef bint read(self, int fd, Line line) except -1:
+    cdef bint read(self, int fd, ClientConnection line) except -1:
         """Read from a client for `run_reads`. Return False on EOF or an error, which Python handles."""
         cdef Read* read = &self.reads[len(self.readers)]
-        cdef char* at = &self.buffer[self.gathered]
+        cdef char* at = &self.buffer[self.read_size]
         cdef ssize_t size = recv(fd, at, READ_BYTES, MSG_DONTWAIT)
         cdef Argument key
         if size <= 0:
@@ -470,11 +470,11 @@ cdef class Door:
             line.busy = self.busy_reads
         read[0] = Read(fd, at, size, 0, 0)
         if self.readers and find_key(at, size, &key):
-            read.slot, read.hashed = slot_of(key.at, key.size), hash_of(key.at, key.size)
-            fetch_slot(&line.engine.table.root, read.slot)
+            read.slot, read.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
+            prefetch_slot(&line.engine.table.root, read.slot)
         self.readers.append(line)
-        self.gathered += size
-        if self.gathered >= GATHERED_BYTES or len(self.readers) == READS_MAX_COUNT:
+        self.read_size += size
+        if self.read_size >= READ_BATCH_BYTES or len(self.readers) == READS_MAX_COUNT:
             self.run_reads()
         return True
 
@@ -482,89 +482,89 @@ cdef class Door:
         """Run the batched reads and queue their replies."""
         cdef int at, count = len(self.readers)
         cdef Read* reads = self.reads
-        cdef Line line
+        cdef ClientConnection line
         for at in range(count):
             if at + 2 < count:
-                fetch_place(&(<Line>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
+                prefetch_bucket(&(<ClientConnection>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
             if at + 1 < count:
-                fetch_record(&(<Line>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
-            line = <Line>self.readers[at]
-            if self.lines[reads[at].fd] is line:
+                prefetch_record(&(<ClientConnection>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
+            line = <ClientConnection>self.readers[at]
+            if self.clients[reads[at].fd] is line:
                 line.engine.core.received += reads[at].size
-                self.run(reads[at].fd, line, reads[at].at, reads[at].size)
+                self.run(reads[at].fd, line, reads[at].ptr, reads[at].size)
                 continue
             # Another client's command has closed this connection or changed its permissions.
-            self.calm = False
+            self.fast_path_only = False
             try:
-                line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].at, reads[at].size))
+                line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].ptr, reads[at].size))
             except BaseException as error:
                 line.protocol.failed(error)
         self.readers.clear()
-        self.gathered = 0
+        self.read_size = 0
         return 0
 
-    cdef bint serve_peer(self, int fd, PeerLine line) except -1:
+    cdef bint serve_peer(self, int fd, PeerConnection line) except -1:
         """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
         cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
         if size <= 0:
             return False
-        line.door = self
+        line.loop = self
         try:
             if line.unsealer is None:
                 line.receive(self.peer_buffer, size, wall_ms())
             else:
                 line.receive_sealed(self.peer_buffer, size, wall_ms())
-            self.calm = self.calm and line.calm
+            self.fast_path_only = self.fast_path_only and line.fast_path_only
         except BaseException as error:
             self.close(fd)
             line.link.failed(error)
         finally:
-            line.door = None
+            line.loop = None
         return True
 
-    cdef int run(self, int fd, Line line, const char* data, size_t size) except -1:
+    cdef int run(self, int fd, ClientConnection line, const char* data, size_t size) except -1:
         """Run a client's buffered and new input, and send or buffer the replies."""
         cdef Engine engine = line.engine
         cdef PendingBatch pending
         cdef ssize_t sent = 0
-        cdef Output out = engine.core.take_output()
+        cdef OutputBuffer out = engine.core.acquire_buffer()
         try:
             line.release()
             engine.run(data, size, wall_ms(), &out)
-            self.mind_calls(engine.core)
+            self.check_python_calls(engine.core)
             pending = engine.pending
             if pending is not None:
                 if self.serving:
                     self.post = engine.router.post
-                    self.post.at_door = True
-            if engine.long_texts is not None:
-                engine.core.sent += out.size + engine.long_bytes
-                self.lines[fd] = None
-                self.calm = False
-                line.protocol.served(engine.pieces_of(&out))
+                    self.post.loop_will_flush = True
+            if engine.large_strings is not None:
+                engine.core.sent += out.size + engine.large_bytes
+                self.clients[fd] = None
+                self.fast_path_only = False
+                line.protocol.served(engine.reply_chunks(&out))
                 return 0
             # A push message may have blocked meanwhile, and the replies must follow it.
-            if out.size and self.lines[fd] is line:
+            if out.size and self.clients[fd] is line:
                 if self.serving and out.size <= READ_BYTES and not engine.must_stop():
-                    self.hold(line, &out)
+                    self.append_to_buffer(line, &out)
                     sent = out.size
                 else:
-                    sent = max(<ssize_t>0, send(fd, out.at, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+                    sent = max(<ssize_t>0, send(fd, out.ptr, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
                     engine.core.sent += out.size
-            if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.held_size)):
-                self.lines[fd] = None
-                self.calm = False
-                line.protocol.served(PyBytes_FromStringAndSize(out.at + sent, out.size - sent))
+            if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.buffered_size)):
+                self.clients[fd] = None
+                self.fast_path_only = False
+                line.protocol.served(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))
                 return 0
             if pending is not None:
                 # The batch resumes this connection when it completes.
-                pending.door, pending.line, pending.fd = self, line, fd
+                pending.loop, pending.conn, pending.fd = self, line, fd
             if engine.table.dirty or engine.table.lapsed:
                 self.note_change(engine.table, line.protocol)
         except BaseException as error:
-            self.lines[fd] = None
+            self.clients[fd] = None
             line.protocol.failed(error)
         finally:
-            engine.long_texts = None
-            engine.core.give_back(&out)
+            engine.large_strings = None
+            engine.core.release_buffer(&out)
         return 0

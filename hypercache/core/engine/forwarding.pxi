@@ -11,19 +11,19 @@
 
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
 
-cdef size_t SHORT_BUNDLE_BYTES = FORWARD_BATCH_BYTES, UNDER_WAY_BYTES = FORWARD_MAX_BYTES, UNDER_WAY_COUNT = FORWARDS_MAX_COUNT
+cdef size_t SMALL_BATCH_BYTES = FORWARD_BATCH_BYTES, IN_FLIGHT_MAX_BYTES = FORWARD_MAX_BYTES, IN_FLIGHT_MAX_COUNT = FORWARDS_MAX_COUNT
 cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
 
 cdef enum:
     # Flush at this size: a node can fit the replies to about this many commands in one message.
-    POST_COUNT = 1024
-    POST_BYTES = 1 << 18
+    QUEUED_MAX_COUNT = 1024
+    QUEUED_MAX_BYTES = 1 << 18
     PENDING_BATCH_BYTES = 1 << 20
     # GETs of a longer pipeline are not coalesced: tracking their keys costs as much as answering them on a node.
     JOINED_MAX_COUNT = 8
 
 
-cdef struct Stop:
+cdef struct ReplySlot:
     int forwarded_batch  # index of the forwarded batch that has the reply; -1 if the command ran locally
     int op
     # For a local command: the end of its reply in `PendingBatch.own`, and the number of large strings up to there.
@@ -32,7 +32,7 @@ cdef struct Stop:
 
 
 @cython.final
-cdef class Post:
+cdef class ForwardQueue:
     """Requests waiting to be forwarded to other nodes.
 
     Args:
@@ -45,7 +45,7 @@ cdef class Post:
         lines: the connection last used for each node.
     """
 
-    cdef object other, forwarding, reads
+    cdef object fallback, forwarding, reads
     cdef double timeout
     cdef public dict lines
     cdef dict troubles
@@ -56,27 +56,27 @@ cdef class Post:
     cdef object admitting
     cdef dict bundles
     # Batches to submit to reply barriers and Raft logs (`reply_barrier.pxi`).
-    cdef list gated
+    cdef list barrier_batches
     # Number and total size of the queued commands.
     cdef int count
     cdef size_t size
     # Non-zero while a caller is adding commands.
     cdef int busy
     # The event loop will flush at the end of its round; it is flushing now.
-    cdef bint at_door, ends_round
+    cdef bint loop_will_flush, ends_round
 
     def __cinit__(self, other, forwarding, double timeout, reads=None):
-        self.other, self.forwarding, self.troubles, self.timeout, self.reads = other, forwarding, forwarding.troubles, timeout, reads
+        self.fallback, self.forwarding, self.troubles, self.timeout, self.reads = other, forwarding, forwarding.troubles, timeout, reads
         self.lines = {}
         self.bundles = {}
-        self.gated = []
+        self.barrier_batches = []
 
-    cdef Bundle bundle_for(self, node, store, bint resp3, bint writes):
+    cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes):
         key = (node, store, resp3, writes)
         bundle = self.bundles.get(key)
         if bundle is None:
-            bundle = self.bundles[key] = Bundle(self, node, store, resp3, writes)
-        return <Bundle>bundle
+            bundle = self.bundles[key] = NodeBatch(self, node, store, resp3, writes)
+        return <NodeBatch>bundle
 
     cdef object lane_for(self, Engine engine):
         """Return the in-flight reads that a client's GETs may join, by key, or None."""
@@ -86,7 +86,7 @@ cdef class Post:
             self.lane_store, self.lane_level, self.lane_resp3 = engine.store, level, engine.resp3
         return self.lane
 
-    cdef bint send(self, Bundle bundle) except -1:
+    cdef bint send(self, NodeBatch bundle) except -1:
         """Send a small batch to a healthy node. Return False, with nothing done, to fall back to Python.
 
         The batch is sent now, or with the changes that Python replicates to that node at the end of this iteration.
@@ -99,7 +99,7 @@ cdef class Post:
         if line is None or not line.peer.member or bundle.node in self.troubles:
             return False
         waiting, waiting_bytes = self.forwarding.waiting + bundle.count, self.forwarding.waiting_bytes + size
-        if size > SHORT_BUNDLE_BYTES or size >= bundle.count * KEPT_BYTES or waiting > UNDER_WAY_COUNT or waiting_bytes > UNDER_WAY_BYTES:
+        if size > SMALL_BATCH_BYTES or size >= bundle.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
             return False
         number, store = line.next_number(), bundle.store.encode()
         if not number:
@@ -108,7 +108,7 @@ cdef class Post:
         line.begin(COMMAND, IS_NUMBERED, number)
         add(&line.out, <char*>head, 3)
         add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
-        add(&line.out, bundle.out.at, size)
+        add(&line.out, bundle.out.ptr, size)
         if not line.end():
             return False
         bundle.deadline = <double>line.seconds() + self.timeout
@@ -123,7 +123,7 @@ cdef class Post:
         self.busy += 1
         self.admitting = None
         try:
-            hand_in_all(self.gated)
+            submit_all(self.barrier_batches)
         finally:
             self.busy -= 1
         return 0
@@ -131,15 +131,15 @@ cdef class Post:
     cdef int flush(self) except -1:
         """Send everything, unless a caller is still adding commands; that caller flushes later."""
         cdef dict bundles
-        cdef GatedBatch batch
-        while (self.bundles or self.gated) and not (self.busy or self.at_door):
+        cdef BarrierBatch batch
+        while (self.bundles or self.barrier_batches) and not (self.busy or self.loop_will_flush):
             bundles, self.bundles = self.bundles, {}
             self.count = self.size = 0
             for bundle in bundles.values():
                 if not self.send(bundle):
-                    self.other.send(bundle)
+                    self.fallback.send(bundle)
             self.hand_in()
-            gated, self.gated = self.gated, []
+            gated, self.barrier_batches = self.barrier_batches, []
             self.busy += 1
             try:
                 for batch in gated:
@@ -151,7 +151,7 @@ cdef class Post:
 
 
 @cython.final
-cdef class Bundle:
+cdef class NodeBatch:
     """Commands of several connections that go to one node in one message. Also the sink for the response.
 
     Attributes:
@@ -164,16 +164,16 @@ cdef class Bundle:
         deadline: the reactor time after which nothing is retried.
     """
 
-    cdef Post post
+    cdef ForwardQueue post
     cdef readonly object node, store
     cdef readonly int resp, count
     cdef readonly bint writes
     cdef readonly list written
     cdef public double deadline
     cdef list forwarded_batches
-    cdef Output out
+    cdef OutputBuffer out
 
-    def __cinit__(self, Post post, node, store, bint resp3, bint writes):
+    def __cinit__(self, ForwardQueue post, node, store, bint resp3, bint writes):
         self.post = post
         self.node = node
         self.store = store
@@ -183,12 +183,12 @@ cdef class Bundle:
         self.forwarded_batches = []
 
     def __dealloc__(self):
-        free(self.out.at)
+        free(self.out.ptr)
 
     @property
     def commands(self):
         """The encoded commands."""
-        return PyBytes_FromStringAndSize(self.out.at, self.out.size)
+        return PyBytes_FromStringAndSize(self.out.ptr, self.out.size)
 
     @property
     def size(self):
@@ -203,21 +203,21 @@ cdef class Bundle:
     def __call__(self, number, answer):
         """Handle the response: raw replies, a message with replies, or a failure."""
         forwarding = self.post.forwarding
-        if self.out.size > SHORT_BUNDLE_BYTES:
+        if self.out.size > SMALL_BATCH_BYTES:
             forwarding.count(-self.count, -self.size)
         else:
             forwarding.waiting -= self.count
             forwarding.waiting_bytes -= self.out.size
         replies = answer if type(answer) is bytes else getattr(answer, "replies", None)
         if replies is None:
-            self.post.other.take_failure(self, answer)
+            self.post.fallback.take_failure(self, answer)
             return
         if self.written or self.node in self.post.troubles:
             forwarding.delivered(self.node, self.session, self.written)
         forwarding.answered += self.count
-        self.take(replies)
+        self.distribute(replies)
 
-    cdef int take(self, bytes replies) except -1:
+    cdef int distribute(self, bytes replies) except -1:
         """Distribute replies to the forwarded batches.
 
         Python handles a batch that has an error reply or too few replies. It gets None instead of the replies if they are
@@ -249,13 +249,13 @@ cdef class Bundle:
                 else:
                     left.append((forwarded_batch, replies[begin:end] if sound else None))
                 if joined:
-                    settle_joined(joined, replies, begin, end, sound, left)
+                    complete_joined(joined, replies, begin, end, sound, left)
         finally:
             self.post.busy -= 1
             self.forwarded_batches = None
         self.post.flush()
         if left or not sound or end != size:
-            self.post.other.take_left(self, left, sound=sound and end == size)
+            self.post.fallback.take_left(self, left, sound=sound and end == size)
         return 0
 
     def untaken(self):
@@ -278,7 +278,7 @@ cdef class ForwardedBatch:
     """
 
     cdef PendingBatch pending
-    cdef Bundle bundle
+    cdef NodeBatch bundle
     cdef readonly int count
     cdef readonly bint joins
     # For GETs that others may join: their keys, the dict that indexes them, and the batch's sequence number. `joined` has (index of
@@ -297,7 +297,7 @@ cdef class ForwardedBatch:
         """The encoded commands."""
         if self.joins:
             return self.command
-        return PyBytes_FromStringAndSize(self.bundle.out.at + self.first, self.last - self.first)
+        return PyBytes_FromStringAndSize(self.bundle.out.ptr + self.first, self.last - self.first)
 
     @property
     def session(self):
@@ -307,7 +307,7 @@ cdef class ForwardedBatch:
     @property
     def call(self):
         """Function that runs a command locally for the client."""
-        return self.pending.engine.other.call_here
+        return self.pending.engine.python_engine.call_here
 
     def answer(self, bytes replies not None):
         """Complete the batch with concatenated replies that Python has processed."""
@@ -334,7 +334,7 @@ cdef class ForwardedBatch:
         return joined
 
 
-cdef int settle_joined(list joined, bytes replies, size_t begin, size_t end, bint sound, list left) except -1:
+cdef int complete_joined(list joined, bytes replies, size_t begin, size_t end, bint sound, list left) except -1:
     """Give the GET replies in a range to the coalesced GETs that wait for them; see `NodeBatch.distribute`."""
     cdef const char* at = PyBytes_AS_STRING(replies)
     cdef list ends = [begin]
@@ -361,20 +361,20 @@ cdef class PendingBatch:
 
     cdef Engine engine
     cdef list forwarded_batches
-    cdef Stop* stops
-    cdef int count, room, missing
+    cdef ReplySlot* reply_slots
+    cdef int count, capacity, missing
     # Input offset of the first request after this batch.
     cdef size_t end_at
     cdef bint writes
     # Replies of the commands that ran locally, and their large strings in the format that `Engine` uses.
-    cdef Output own
-    cdef list long_texts
+    cdef OutputBuffer own
+    cdef list large_strings
     # Reads that the Raft log has cleared to run, or None.
-    cdef GatedBatch reads
+    cdef BarrierBatch reads
     cdef int64_t since_ns
     # The event loop that resumes the connection; None if Python does.
-    cdef Door door
-    cdef Line line
+    cdef EventLoop loop
+    cdef ClientConnection conn
     cdef int fd
 
     def __cinit__(self, Engine engine):
@@ -382,17 +382,17 @@ cdef class PendingBatch:
         self.forwarded_batches = []
 
     def __dealloc__(self):
-        free(self.stops)
-        free(self.own.at)
+        free(self.reply_slots)
+        free(self.own.ptr)
 
     cdef int add(self, int forwarded_batch, int op) except -1:
-        cdef Stop* stops
-        if self.count == self.room:
-            stops = <Stop*>realloc(self.stops, (4 * self.room + 4) * sizeof(Stop))
+        cdef ReplySlot* stops
+        if self.count == self.capacity:
+            stops = <ReplySlot*>realloc(self.reply_slots, (4 * self.capacity + 4) * sizeof(ReplySlot))
             if stops == NULL:
                 raise MemoryError
-            self.stops, self.room = stops, 4 * self.room + 4
-        self.stops[self.count] = Stop(forwarded_batch, op, 0, 0)
+            self.reply_slots, self.capacity = stops, 4 * self.capacity + 4
+        self.reply_slots[self.count] = ReplySlot(forwarded_batch, op, 0, 0)
         self.count += 1
         return 0
 
@@ -421,22 +421,22 @@ cdef class PendingBatch:
         if engine.feeding:
             # `run_and_flush` resumes it, after the replies that it already has.
             return 0
-        if self.door is not None and not engine.finishing and self.door.lines[self.fd] is self.line:
-            self.door.run(self.fd, self.line, NULL, 0)
+        if self.loop is not None and not engine.finishing and self.loop.clients[self.fd] is self.conn:
+            self.loop.run(self.fd, self.conn, NULL, 0)
         else:
-            engine.other.wake()
+            engine.python_engine.wake()
         return 0
 
 
-cdef bint set_out(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
     """Start a pending batch with these requests and those that follow. Return False, with nothing done, to fall back to Python."""
-    cdef Reader reader = engine.reader
+    cdef RequestParser reader = engine.reader
     cdef PendingBatch pending
-    cdef GatedBatch gated = None
-    cdef Post post
-    cdef list long_texts = engine.long_texts
-    cdef size_t long_bytes = engine.long_bytes, begin = requests[at].begin
-    cdef int place, status = WHOLE
+    cdef BarrierBatch gated = None
+    cdef ForwardQueue post
+    cdef list long_texts = engine.large_strings
+    cdef size_t long_bytes = engine.large_bytes, begin = requests[at].begin
+    cdef int place, status = PARSE_COMPLETE
     cdef bint writes = False, are_gets = engine.relays
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
@@ -444,7 +444,7 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     if guarded:
         if not is_on_one_key(engine, &requests[at]):
             return False
-        engine.see_owned()
+        engine.refresh_owned_slots()
         engine.primaries = engine.router.passes_on_guarded(engine.session)
     elif engine.clustered:
         return False
@@ -453,11 +453,11 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
     if not engine.primaries:
         return False
     for place in range(at, found):
-        if not is_passed_on(engine, &requests[place]):
+        if not is_batchable(engine, &requests[place]):
             return False
         writes = writes or engine.core.writes[requests[place].op]
         are_gets = are_gets and requests[place].op == GET
-    engine.core.note_ran()
+    engine.core.record_batch_time()
     post = engine.router.post
     reads = post.lane_for(engine) if are_gets else None
     if reads:
@@ -466,38 +466,38 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
             pending.end_at = requests[found - 1].end
             pending.begin()
             return True
-    if post.count > POST_COUNT or post.size > POST_BYTES:
+    if post.count > QUEUED_MAX_COUNT or post.size > QUEUED_MAX_BYTES:
         post.flush()
     pending = PendingBatch(engine)
     pending.writes = writes
     post.busy += 1
     # The saved large strings belong to earlier replies.
-    engine.long_texts = None
+    engine.large_strings = None
     try:
         while at < found:
             for place in range(at, found):
                 if requests[place].end - begin > PENDING_BATCH_BYTES:
                     # The rest goes into the next pending batch.
                     found = place
-                    status = MORE
+                    status = PARSE_INCOMPLETE
                     break
             if found == at:
                 break
-            if put_in(post, pending, base, &requests[at], found - at):
+            if queue_forwarded(post, pending, base, &requests[at], found - at):
                 if guarded and gated is None:
-                    gated = GatedBatch(pending, post)
-                run_all_own(pending, gated, &requests[at], found - at)
+                    gated = BarrierBatch(pending, post)
+                run_all_local(pending, gated, &requests[at], found - at)
             if reads is not None and pending.count <= JOINED_MAX_COUNT:
                 open_reads(engine, post, pending, reads, &requests[at], found - at)
             pending.end_at = requests[found - 1].end
-            if status != WHOLE or not pending.is_last() or pending.own.size + engine.long_bytes > engine.replies_max:
+            if status != PARSE_COMPLETE or not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
                 break
-            reader.keep_arguments()
+            reader.discard_complete()
             at = 0
             found = engine.read_batch(base, size, requests, &status)
             for place in range(found):
                 if (
-                    not is_passed_on(engine, &requests[place])
+                    not is_batchable(engine, &requests[place])
                     or (engine.core.writes[requests[place].op] and not writes)
                     or (are_gets and requests[place].op != GET)
                 ):
@@ -507,18 +507,18 @@ cdef bint set_out(Engine engine, const char* base, size_t size, Request* request
                     break
     finally:
         post.busy -= 1
-        pending.long_texts = engine.long_texts
-        engine.long_texts, engine.long_bytes = long_texts, long_bytes
+        pending.large_strings = engine.large_strings
+        engine.large_strings, engine.large_bytes = long_texts, long_bytes
     pending.begin()
     return True
 
 
 cdef inline bytes sole_key(Engine engine, Request* request):
-    cdef Argument* key = &engine.reader.arguments[request.first + engine.core.key_at[request.op]]
-    return PyBytes_FromStringAndSize(key.at, key.size)
+    cdef Argument* key = &engine.reader.arguments[request.first + engine.core.key_index[request.op]]
+    return PyBytes_FromStringAndSize(key.ptr, key.size)
 
 
-cdef PendingBatch joined_reads(Engine engine, Post post, dict reads, Request* requests, int at, int found):
+cdef PendingBatch joined_reads(Engine engine, ForwardQueue post, dict reads, Request* requests, int at, int found):
     """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.batches`)."""
     cdef PendingBatch pending
     cdef ForwardedBatch other, waiting
@@ -550,14 +550,14 @@ cdef PendingBatch joined_reads(Engine engine, Post post, dict reads, Request* re
     return pending
 
 
-cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, Request* requests, int count) except -1:
+cdef int open_reads(Engine engine, ForwardQueue post, PendingBatch pending, dict reads, Request* requests, int count) except -1:
     """Register queued GETs so that later GETs can join them."""
     cdef ForwardedBatch forwarded_batch
     cdef int at, first = pending.count - count
     cdef int64_t number = post.reads.number + 1
     post.reads.number = number
     for at in range(count):
-        forwarded_batch = pending.forwarded_batches[pending.stops[first + at].forwarded_batch]
+        forwarded_batch = pending.forwarded_batches[pending.reply_slots[first + at].forwarded_batch]
         if forwarded_batch.keys is None:
             forwarded_batch.keys = []
             forwarded_batch.lane = reads
@@ -568,7 +568,7 @@ cdef int open_reads(Engine engine, Post post, PendingBatch pending, dict reads, 
     return 0
 
 
-cdef inline bint is_away(Engine engine, Request* request) noexcept:
+cdef inline bint is_remote(Engine engine, Request* request) noexcept:
     """Return whether a known command's key is on another node. An unknown command has no slot."""
     return request.op >= 0 and request.count > 1 and not engine.owns[request.slot]
 
@@ -579,26 +579,26 @@ cdef inline bint is_own(Engine engine, Request* request) noexcept:
 
 cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
     """Return whether a command has exactly one key, does not block, and is certainly permitted."""
-    cdef Core core = engine.core
+    cdef SharedState core = engine.core
     cdef int op = request.op
-    if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.texts is not None:
+    if op < 0 or not core.on_data[op] or core.blocks[op] or engine.reader.large_args is not None:
         return False
-    if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.least[op] <= request.count <= core.most[op]:
+    if request.end - request.begin > PENDING_BATCH_BYTES or request.count < 2 or not core.minimum[op] <= request.count <= core.maximum[op]:
         return False
     if not (core.has_slot[op] or (family_of(op) == FAMILY_MULTI_KEY and request.count == 2)):
         return False
-    return (engine.allows == NULL or engine.has_right(request)) and not competes_with_waiters(engine, request)
+    return (engine.allows == NULL or engine.is_permitted(request)) and not competes_with_waiters(engine, request)
 
 
-cdef inline bint is_passed_on(Engine engine, Request* request) except -1:
+cdef inline bint is_batchable(Engine engine, Request* request) except -1:
     return is_on_one_key(engine, request) and (is_own(engine, request) or <bint>engine.primaries[request.slot])
 
 
-cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
+cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
     """Add remote commands to their node batches. Return whether any command is local."""
     cdef Engine engine = pending.engine
     cdef ForwardedBatch forwarded_batch
-    cdef Bundle bundle
+    cdef NodeBatch bundle
     cdef Request* request
     cdef int at, which
     cdef bint own = False
@@ -637,92 +637,92 @@ cdef bint put_in(Post post, PendingBatch pending, const char* base, Request* req
     return own
 
 
-cdef int run_all_own(PendingBatch pending, GatedBatch gated, Request* requests, int count) except -1:
+cdef int run_all_local(PendingBatch pending, BarrierBatch gated, Request* requests, int count) except -1:
     """Run the local commands, and add them to the barrier batch if the store has a reply barrier."""
     cdef Engine engine = pending.engine
-    cdef Stop* stop
+    cdef ReplySlot* stop
     cdef int at
     for at in range(count):
-        engine.fetch_ahead(requests, at, count)
+        engine.prefetch_ahead(requests, at, count)
         if is_own(engine, &requests[at]):
-            run_own(engine, &requests[at], &pending.own)
-            stop = &pending.stops[pending.count - count + at]
-            stop.own_end, stop.long_count = pending.own.size, 0 if engine.long_texts is None else len(engine.long_texts)
+            run_local(engine, &requests[at], &pending.own)
+            stop = &pending.reply_slots[pending.count - count + at]
+            stop.own_end, stop.long_count = pending.own.size, 0 if engine.large_strings is None else len(engine.large_strings)
             if gated is not None:
                 gated.add(&requests[at], engine.list_of(&requests[at]))
     return 0
 
 
-cdef int run_own(Engine engine, Request* request, Output* out) except -1:
+cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1:
     """Run one local command."""
-    cdef Core core = engine.core
+    cdef SharedState core = engine.core
     cdef bytes text
     if not engine.execute(request, out):
         core.has_called = True
-        call = engine.other.call_here
+        call = engine.python_engine.call_here
         if engine.table.guarded:
             call = engine.router.bounded(engine.session, call)
         reply = call(core.entries[request.op], engine.list_of(request))
         for text in ((reply,) if type(reply) is bytes else reply):
-            engine.add_text(text, out)
+            engine.add_reply_data(text, out)
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
             core.server.count_error(core.entries[request.op], reply)
     return 0
 
 
-cdef bint take_pending_batch(Engine engine, Output* out) except -1:
+cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     """Append the replies of the pending batch in request order. Return False if some are still missing."""
     cdef PendingBatch pending = engine.pending
     cdef ForwardedBatch forwarded_batch
-    cdef Core core = engine.core
+    cdef SharedState core = engine.core
     cdef int64_t took
     cdef int at, which, text = 0
     cdef size_t begin = 0, end
     if pending.missing:
         return False
     engine.pending = None
-    engine.waits = len(<list>engine.other.stalled_requests) > 0
+    engine.waits = len(<list>engine.python_engine.stalled_requests) > 0
     if engine.relays:
-        engine.session.seen = (<Post>engine.router.post).reads.number
+        engine.session.seen = (<ForwardQueue>engine.router.post).reads.number
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     for at in range(pending.count):
-        core.note_one(pending.stops[at].op, took)
-    if not pending.forwarded_batches and pending.long_texts is None:
-        add(out, pending.own.at, pending.own.size)
-    elif len(pending.forwarded_batches) == 1 and pending.own.at == NULL and pending.long_texts is None:
+        core.record_time(pending.reply_slots[at].op, took)
+    if not pending.forwarded_batches and pending.large_strings is None:
+        add(out, pending.own.ptr, pending.own.size)
+    elif len(pending.forwarded_batches) == 1 and pending.own.ptr == NULL and pending.large_strings is None:
         forwarded_batch = pending.forwarded_batches[0]
         add_slice(engine, forwarded_batch, forwarded_batch.end, out)
     else:
         for at in range(pending.count):
-            which = pending.stops[at].forwarded_batch
+            which = pending.reply_slots[at].forwarded_batch
             if which < 0:
-                while text < pending.stops[at].long_count:
-                    end, long_text = pending.long_texts[text]
-                    add(out, pending.own.at + begin, end - begin)
-                    engine.add_text(long_text, out)
+                while text < pending.reply_slots[at].long_count:
+                    end, long_text = pending.large_strings[text]
+                    add(out, pending.own.ptr + begin, end - begin)
+                    engine.add_reply_data(long_text, out)
                     begin, text = end, text + 1
-                end = pending.stops[at].own_end
-                add(out, pending.own.at + begin, end - begin)
+                end = pending.reply_slots[at].own_end
+                add(out, pending.own.ptr + begin, end - begin)
                 begin = end
             else:
                 forwarded_batch = pending.forwarded_batches[which]
                 add_slice(engine, forwarded_batch, reply_end(PyBytes_AS_STRING(forwarded_batch.replies), forwarded_batch.begin, forwarded_batch.end), out)
     # Break the reference cycle with the forwarded batches.
     pending.forwarded_batches = None
-    if out.size + engine.long_bytes > engine.replies_max:
+    if out.size + engine.large_bytes > engine.replies_max:
         engine.large = True
     return True
 
 
-cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, Output* out) except -1:
+cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, OutputBuffer* out) except -1:
     """Append the next replies of a forwarded batch. A large one is copied only once."""
     cdef size_t begin = forwarded_batch.begin
     forwarded_batch.begin = end
-    if end - begin <= LONG_VALUE_BYTES:
+    if end - begin <= INLINE_MAX_BYTES:
         return add(out, PyBytes_AS_STRING(forwarded_batch.replies) + begin, end - begin)
-    return engine.add_text(forwarded_batch.replies[begin:end], out)
+    return engine.add_reply_data(forwarded_batch.replies[begin:end], out)
 
 
 cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:

@@ -12,27 +12,27 @@ cdef enum:
     ROUTES_MAX_COUNT = 4096
     ROUTED_NAME_MAX_BYTES = 256
     # Check the time budget after this many clients.
-    TOLD_AT_ONCE_COUNT = 16
+    CLOCK_CHECK_COUNT = 16
     # Backlogged messages are joined up to this size.
-    TOLD_TOGETHER_MAX_BYTES = 32768
+    JOINED_OUTPUT_MAX_BYTES = 32768
     # The time budget grows with the backlog, up to this factor.
-    FAN_OUT_TURNS_MAX_COUNT = 5
+    FAN_OUT_BUDGET_MAX_FACTOR = 5
     # Above this backlog, publishers wait for delivery.
-    FAN_OUT_BEHIND_MAX_BYTES = 1 << 20
+    FAN_OUT_BACKLOG_MAX_BYTES = 1 << 20
 
 # The shortest delay that makes the reactor serve other sockets first.
 cdef double FAN_OUT_PAUSE_SECONDS = 1e-6
 
-cdef struct Said:
+cdef struct BufferedMessage:
     # One message for the subscribers of one channel or pattern.
-    int audience
+    int subscriber_set
     # The next message for the same subscribers.
     int next
-    size_t at, size
+    size_t offset, size
 
 
 @cython.final
-cdef class Audience:
+cdef class Subscribers:
     """The subscribers of one channel or pattern, shared with `hypercache.resp.pubsub.channels.Channels`."""
 
     cdef dict listeners
@@ -48,20 +48,20 @@ cdef class Audience:
 cdef class Route:
     """The subscriber sets that match a channel, each with its encoded message prefix."""
 
-    cdef list audiences, heads
+    cdef list subscriber_sets, heads
     cdef bint elsewhere
 
 
 @cython.final
-cdef class Share:
+cdef class SubscriberGroup:
     """Clients that get the same buffered messages: those of subscriber set `number` and those of the parent groups."""
 
-    cdef Share before
+    cdef SubscriberGroup before
     cdef int number
     cdef dict behind
     cdef list sessions
 
-    def __cinit__(self, Share before, int number):
+    def __cinit__(self, SubscriberGroup before, int number):
         self.before = before
         self.number = number
         self.behind = {}
@@ -81,15 +81,15 @@ cdef class FanOut:
 
     cdef object channels
     # Keyed by (kind, name).
-    cdef dict routes, audiences
+    cdef dict routes, subscriber_sets
     cdef list due
-    cdef Output said
-    cdef Said[FAN_OUT_MAX_COUNT] messages
+    cdef OutputBuffer buffer
+    cdef BufferedMessage[FAN_OUT_MAX_COUNT] messages
     cdef int count
     # Whether `flush` is scheduled for the end of this iteration, and `resume` for a later one.
-    cdef bint scheduled, going_on
+    cdef bint scheduled, resume_scheduled
     # Undelivered output by session: bytes or a list of bytes.
-    cdef dict owed
+    cdef dict backlog
     # Those sessions in order, each with `published_bytes` at the time it was queued, and the current total.
     cdef object waiting
     cdef int64_t published_bytes
@@ -97,13 +97,13 @@ cdef class FanOut:
     def __cinit__(self, channels):
         self.channels = channels
         self.routes = {}
-        self.audiences = {}
+        self.subscriber_sets = {}
         self.due = []
-        self.owed = {}
+        self.backlog = {}
         self.waiting = deque()
 
     def __dealloc__(self):
-        free(self.said.at)
+        free(self.buffer.ptr)
 
     def forget(self, tuple name=None):
         """Invalidate cached routes after a name gained its first subscriber or lost its last.
@@ -114,27 +114,27 @@ cdef class FanOut:
             self.routes.clear()
         else:
             self.routes.pop(name, None)
-        self.audiences.pop(name, None)
+        self.subscriber_sets.pop(name, None)
 
     def tell(self, int kind, bytes channel not None, bytes message not None):
         """Publish to this node's subscribers. Return their number."""
-        return self.say(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+        return self.buffer_message(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
 
     cdef Route route_to(self, int kind, bytes channel):
         cdef tuple name = (kind, channel)
         cdef object found = self.routes.get(name)
         cdef Route route
-        cdef Audience audience
+        cdef Subscribers audience
         if found is not None:
             return <Route>found
         route = Route()
-        route.audiences, route.heads = [], []
+        route.subscriber_sets, route.heads = [], []
         route.elsewhere = self.channels.has_remote_subscribers(kind, channel)
         for each, listeners, head in self.channels.subscribers_of(kind, channel):
-            audience = self.audiences.get(each)
+            audience = self.subscriber_sets.get(each)
             if audience is None:
-                audience = self.audiences[each] = Audience(listeners)
-            route.audiences.append(audience)
+                audience = self.subscriber_sets[each] = Subscribers(listeners)
+            route.subscriber_sets.append(audience)
             route.heads.append(head)
         if len(self.routes) >= ROUTES_MAX_COUNT:
             self.routes.clear()
@@ -142,27 +142,27 @@ cdef class FanOut:
             self.routes[name] = route
         return route
 
-    cdef Py_ssize_t say(self, Route route, const char* text, size_t size) except -1:
+    cdef Py_ssize_t buffer_message(self, Route route, const char* text, size_t size) except -1:
         cdef Py_ssize_t receivers = 0
-        cdef Audience audience
+        cdef Subscribers audience
         cdef bytes head
-        cdef Said* message
-        for audience, head in zip(route.audiences, route.heads):
+        cdef BufferedMessage* message
+        for audience, head in zip(route.subscriber_sets, route.heads):
             receivers += len(audience.listeners)
-            if self.count == FAN_OUT_MAX_COUNT or self.said.size >= FAN_OUT_MAX_BYTES:
+            if self.count == FAN_OUT_MAX_COUNT or self.buffer.size >= FAN_OUT_MAX_BYTES:
                 self.flush()
             message = &self.messages[self.count]
-            message.at, message.next = self.said.size, -1
-            add(&self.said, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
-            add_bulk(&self.said, text, size)
-            message.size = self.said.size - message.at
+            message.offset, message.next = self.buffer.size, -1
+            add(&self.buffer, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+            add_bulk(&self.buffer, text, size)
+            message.size = self.buffer.size - message.offset
             if audience.number < 0:
                 audience.number, audience.first = len(self.due), self.count
                 self.due.append(audience)
             else:
                 self.messages[audience.last].next = self.count
             audience.last = self.count
-            message.audience = audience.number
+            message.subscriber_set = audience.number
             self.count += 1
         if self.count and not self.scheduled:
             clock = self.channels.clock
@@ -170,10 +170,10 @@ cdef class FanOut:
                 self.flush()
             else:
                 self.scheduled = True
-                clock.callLater(0, self.end_turn)
+                clock.callLater(0, self.on_iteration_end)
         return receivers
 
-    def end_turn(self):
+    def on_iteration_end(self):
         """Send the messages buffered in this iteration."""
         self.scheduled = False
         self.flush()
@@ -185,56 +185,56 @@ cdef class FanOut:
             session: a session whose backlog must be sent now, because other output follows.
         """
         if self.count:
-            self.spread()
-        if session is not None and self.owed:
+            self.deliver()
+        if session is not None and self.backlog:
             self.settle(session)
 
-    cdef int spread(self) except -1:
+    cdef int deliver(self) except -1:
         """Send the buffered messages, or add them to the backlog once the time budget is spent."""
         cdef list shares
-        cdef Share share
+        cdef SubscriberGroup share
         cdef bytes message, as_push
         cdef int64_t before = self.published_bytes, end
         cdef int told = 0
         cdef bint in_turn = self.channels.clock is not None, at_once
-        while self.behind() > FAN_OUT_BEHIND_MAX_BYTES:
-            self.tell_some()
+        while self.behind() > FAN_OUT_BACKLOG_MAX_BYTES:
+            self.send_backlog()
         try:
-            shares = [(share, self.text_for(share, False), self.text_for(share, True)) for share in self.shares()]
+            shares = [(share, self.encode_for(share, False), self.encode_for(share, True)) for share in self.groups()]
         finally:
             # Reset first: a client that is disconnected for not reading unsubscribes, which re-enters this method.
-            self.published_bytes += self.said.size
+            self.published_bytes += self.buffer.size
             self.drop()
-        at_once = not self.owed
-        end = monotonic_ns() + TURN_NS
+        at_once = not self.backlog
+        end = monotonic_ns() + ITERATION_NS
         for share, message, as_push in shares:
             for session in share.sessions:
                 if at_once:
                     session.push(message if session.resp == 2 else as_push)
                     told += 1
-                    at_once = not in_turn or told % TOLD_AT_ONCE_COUNT or monotonic_ns() < end
+                    at_once = not in_turn or told % CLOCK_CHECK_COUNT or monotonic_ns() < end
                 else:
-                    self.owe(session, message if session.resp == 2 else as_push, before)
-        if self.owed and not self.going_on:
-            self.going_on = True
-            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.go_on)
+                    self.add_to_backlog(session, message if session.resp == 2 else as_push, before)
+        if self.backlog and not self.resume_scheduled:
+            self.resume_scheduled = True
+            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.resume)
         return 0
 
-    cdef int owe(self, session, bytes text, int64_t before) except -1:
+    cdef int add_to_backlog(self, session, bytes text, int64_t before) except -1:
         """Add output to a client's backlog."""
-        cdef object texts = self.owed.get(session)
+        cdef object texts = self.backlog.get(session)
         if texts is None:
-            self.owed[session] = text
+            self.backlog[session] = text
             self.waiting.append((session, before))
         elif type(texts) is list:
             texts.append(text)
         else:
-            self.owed[session] = [texts, text]
+            self.backlog[session] = [texts, text]
         return 0
 
     cdef int settle(self, session) except -1:
         """Send a client its whole backlog."""
-        cdef object texts = self.owed.pop(session, None)
+        cdef object texts = self.backlog.pop(session, None)
         cdef list together
         cdef size_t size = 0
         cdef bytes text
@@ -245,7 +245,7 @@ cdef class FanOut:
         together = []
         for text in texts:
             # Do not join for a client that is not reading, so that all such clients share the same buffers.
-            if together and (size + PyBytes_GET_SIZE(text) > TOLD_TOGETHER_MAX_BYTES or not is_served(session)):
+            if together and (size + PyBytes_GET_SIZE(text) > JOINED_OUTPUT_MAX_BYTES or not is_served(session)):
                 session.push(b"".join(together))
                 together, size = [], 0
             together.append(text)
@@ -257,53 +257,53 @@ cdef class FanOut:
         """Return the bytes published since the oldest backlog entry was queued."""
         return self.published_bytes - <int64_t>self.waiting[0][1] if self.waiting else 0
 
-    cdef int tell_some(self) except -1:
+    cdef int send_backlog(self) except -1:
         """Send backlogged output for one time budget."""
-        cdef int64_t end = monotonic_ns() + TURN_NS * min(FAN_OUT_TURNS_MAX_COUNT, 1 + self.behind() // FAN_OUT_MAX_BYTES)
+        cdef int64_t end = monotonic_ns() + ITERATION_NS * min(FAN_OUT_BUDGET_MAX_FACTOR, 1 + self.behind() // FAN_OUT_MAX_BYTES)
         cdef int told = 0
         while self.waiting:
             self.settle(self.waiting.popleft()[0])
             told += 1
-            if told % TOLD_AT_ONCE_COUNT == 0 and monotonic_ns() > end:
+            if told % CLOCK_CHECK_COUNT == 0 and monotonic_ns() > end:
                 break
         return 0
 
-    def go_on(self):
+    def resume(self):
         """Continue with the backlog after the reactor has served other sockets."""
-        self.going_on = False
-        self.tell_some()
-        if self.waiting and not self.going_on:
-            self.going_on = True
-            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.go_on)
+        self.resume_scheduled = False
+        self.send_backlog()
+        if self.waiting and not self.resume_scheduled:
+            self.resume_scheduled = True
+            self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.resume)
 
     cdef void drop(self):
-        cdef Audience audience
+        cdef Subscribers audience
         for audience in self.due:
             audience.number = -1
         self.due.clear()
         self.count = 0
-        self.said.size = 0
-        if self.said.room > SPARE_MAX_BYTES:
-            free(self.said.at)
-            self.said.at, self.said.room = NULL, 0
+        self.buffer.size = 0
+        if self.buffer.capacity > SPARE_MAX_BYTES:
+            free(self.buffer.ptr)
+            self.buffer.ptr, self.buffer.capacity = NULL, 0
 
-    cdef list shares(self):
+    cdef list groups(self):
         """Group the recipients by the messages that they get."""
-        cdef Audience audience
-        cdef Share nothing, share
+        cdef Subscribers audience
+        cdef SubscriberGroup nothing, share
         cdef dict found
         cdef list all_shares
         if len(self.due) == 1:
-            share = Share(None, 0)
-            share.sessions = list((<Audience>self.due[0]).listeners)
+            share = SubscriberGroup(None, 0)
+            share.sessions = list((<Subscribers>self.due[0]).listeners)
             return [share]
-        nothing, found, all_shares = Share(None, -1), {}, []
+        nothing, found, all_shares = SubscriberGroup(None, -1), {}, []
         for audience in self.due:
             for session in audience.listeners:
                 before = found.get(session, nothing)
-                share = (<Share>before).behind.get(audience.number)
+                share = (<SubscriberGroup>before).behind.get(audience.number)
                 if share is None:
-                    share = (<Share>before).behind[audience.number] = Share(None if before is nothing else before, audience.number)
+                    share = (<SubscriberGroup>before).behind[audience.number] = SubscriberGroup(None if before is nothing else before, audience.number)
                     all_shares.append(share)
                 found[session] = share
         for session, share in found.items():
@@ -313,10 +313,10 @@ cdef class FanOut:
             share.behind = None
         return all_shares
 
-    cdef bytes text_for(self, Share share, bint as_push):
+    cdef bytes encode_for(self, SubscriberGroup share, bint as_push):
         """Encode a group's messages as RESP2 arrays or as RESP3 pushes."""
-        cdef Output out = Output(NULL, 0, 0)
-        cdef Said* message
+        cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
+        cdef BufferedMessage* message
         cdef uint8_t[FAN_OUT_MAX_COUNT] heard
         cdef int at
         cdef bint only = share.before is None
@@ -324,35 +324,35 @@ cdef class FanOut:
             # Also the case if all sessions have moved on to a child group.
             return None
         memset(heard, 0, FAN_OUT_MAX_COUNT)
-        at = (<Audience>self.due[share.number]).first if only else 0
+        at = (<Subscribers>self.due[share.number]).first if only else 0
         while share is not None:
             heard[share.number] = 1
             share = share.before
         try:
             while 0 <= at < self.count:
                 message = &self.messages[at]
-                if heard[message.audience]:
-                    add(&out, self.said.at + message.at, message.size)
+                if heard[message.subscriber_set]:
+                    add(&out, self.buffer.ptr + message.offset, message.size)
                     if as_push:
-                        out.at[out.size - message.size] = c">"
+                        out.ptr[out.size - message.size] = c">"
                 at = message.next if only else at + 1
-            return PyBytes_FromStringAndSize(out.at, out.size)
+            return PyBytes_FromStringAndSize(out.ptr, out.size)
         finally:
-            free(out.at)
+            free(out.ptr)
 
 
-cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output* out) except -1:
+cdef bint publish(Engine engine, int kind, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run PUBLISH or SPUBLISH. Fall back if the client is a subscriber: its own message must precede the reply."""
     cdef FanOut fan_out = engine.core.fan_out
     cdef Route route
     cdef Py_ssize_t receivers
     if request.count != 3 or engine.listens:
         return False
-    channel = engine.reader.text_of(&a[1])
+    channel = engine.reader.bytes_of(&a[1])
     route = fan_out.route_to(kind, channel)
-    receivers = fan_out.say(route, a[2].at, a[2].size)
+    receivers = fan_out.buffer_message(route, a[2].ptr, a[2].size)
     if route.elsewhere:
-        receivers += fan_out.channels.elsewhere(kind, channel, engine.reader.text_of(&a[2]))
+        receivers += fan_out.channels.elsewhere(kind, channel, engine.reader.bytes_of(&a[2]))
     add_number(out, c":", receivers)
     return True
 
@@ -360,4 +360,4 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
 cdef bint is_served(session) except -1:
     """Return whether a session's push messages go directly to its socket."""
     cdef object line = getattr(session.push, "__self__", None)
-    return type(line) is Line and (<Line>line).is_open()
+    return type(line) is ClientConnection and (<ClientConnection>line).is_open()

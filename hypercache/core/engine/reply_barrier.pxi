@@ -6,18 +6,18 @@
 
 cdef enum:
     # Writes of several connections are merged into one unit of a log entry, up to this size.
-    JOINT_WRITES_BYTES = 1 << 16
+    MERGED_WRITES_BYTES = 1 << 16
 
 cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
 cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
 
 
 @cython.final
-cdef class GatedBatch:
+cdef class BarrierBatch:
     """The local commands of a pending batch, on a store with a reply barrier or a Raft log."""
 
     cdef PendingBatch pending
-    cdef Post post
+    cdef ForwardQueue post
     cdef object guard, log
     # The slots that this node served when the commands ran.
     cdef object owned
@@ -25,17 +25,17 @@ cdef class GatedBatch:
     cdef int resp
     cdef size_t size
     # `is_answered`: there is nothing to wait for, and `released` is to be called with `outcome`.
-    cdef bint is_handed_in, is_answered
+    cdef bint is_submitted, is_answered
     cdef object outcome
 
-    def __cinit__(self, PendingBatch pending, Post post):
+    def __cinit__(self, PendingBatch pending, ForwardQueue post):
         cdef Engine engine = pending.engine
         self.pending, self.post = pending, post
         self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
         self.resp = 3 if engine.resp3 else 2
         self.entries, self.requests, self.slots = [], [], []
         pending.missing += 1
-        post.gated.append(self)
+        post.barrier_batches.append(self)
         engine.core.post = post
 
     cdef int add(self, Request* request, list arguments) except -1:
@@ -47,7 +47,7 @@ cdef class GatedBatch:
 
     cdef int hand_in(self) except -1:
         """Have the barrier hold the replies, or submit the commands to the log. No connection resumes meanwhile."""
-        self.is_handed_in = True
+        self.is_submitted = True
         try:
             if self.log is None:
                 # The barrier does not track the changes of a slot that this node has lost since.
@@ -84,12 +84,12 @@ cdef class GatedBatch:
         cdef int at = 0
         if type(outcome) is str:
             outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
-        pending.own.size, pending.long_texts = 0, None
+        pending.own.size, pending.large_strings = 0, None
         for entry, reply in zip(self.entries, outcome):
-            while pending.stops[at].forwarded_batch >= 0:
+            while pending.reply_slots[at].forwarded_batch >= 0:
                 at += 1
             add_reply(engine, entry, reply, &pending.own)
-            pending.stops[at].own_end, pending.stops[at].long_count = pending.own.size, 0
+            pending.reply_slots[at].own_end, pending.reply_slots[at].long_count = pending.own.size, 0
             at += 1
         self.end()
 
@@ -110,7 +110,7 @@ cdef class GatedBatch:
 
 
 @cython.final
-cdef class JointWrites:
+cdef class MergedWrites:
     """Writes of several connections, proposed as one unit: a unit costs each member more than a SET does."""
 
     cdef list batches
@@ -119,18 +119,18 @@ cdef class JointWrites:
     def __cinit__(self):
         self.batches = []
 
-    cdef int add(self, GatedBatch batch) except -1:
-        batch.is_handed_in = True
+    cdef int add(self, BarrierBatch batch) except -1:
+        batch.is_submitted = True
         self.batches.append(batch)
         self.size += batch.size
         return 0
 
-    cdef bint takes(self, GatedBatch batch) except -1:
-        cdef GatedBatch first = self.batches[0]
-        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= JOINT_WRITES_BYTES
+    cdef bint can_merge(self, BarrierBatch batch) except -1:
+        cdef BarrierBatch first = self.batches[0]
+        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= MERGED_WRITES_BYTES
 
     cdef int hand_in(self) except -1:
-        cdef GatedBatch batch = self.batches[0]
+        cdef BarrierBatch batch = self.batches[0]
         cdef list requests = []
         if len(self.batches) == 1:
             return batch.hand_in()
@@ -145,7 +145,7 @@ cdef class JointWrites:
 
     def applied(self, outcome):
         """Complete the batches with one reply per command, or with one error text for all."""
-        cdef GatedBatch batch
+        cdef BarrierBatch batch
         cdef Py_ssize_t at = 0
         fault = None
         for batch in self.batches:
@@ -159,19 +159,19 @@ cdef class JointWrites:
             raise fault
 
 
-cdef int hand_in_all(list batches) except -1:
+cdef int submit_all(list batches) except -1:
     """Submit all complete batches, including any added meanwhile because a log refused an earlier one at once."""
-    cdef GatedBatch batch
-    cdef JointWrites joint = None
+    cdef BarrierBatch batch
+    cdef MergedWrites joint = None
     cdef Py_ssize_t at = 0
     while at < len(batches) or joint is not None:
         batch = batches[at] if at < len(batches) else None
-        if batch is not None and (batch.is_handed_in or not batch.pending.since_ns):
+        if batch is not None and (batch.is_submitted or not batch.pending.since_ns):
             at += 1
         elif batch is not None and (batch.log is None or not batch.pending.writes):
             batch.hand_in()
-        elif batch is not None and (joint is None or joint.takes(batch)):
-            joint = joint or JointWrites()
+        elif batch is not None and (joint is None or joint.can_merge(batch)):
+            joint = joint or MergedWrites()
             joint.add(batch)
         else:
             joint.hand_in()
@@ -179,20 +179,20 @@ cdef int hand_in_all(list batches) except -1:
     return 0
 
 
-cdef int add_reply(Engine engine, entry, bytes reply, Output* out) except -1:
+cdef int add_reply(Engine engine, entry, bytes reply, OutputBuffer* out) except -1:
     if PyBytes_AS_STRING(reply)[0] == c"-":
         engine.core.server.count_error(entry, reply)
     return add(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
 
 
-cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
     """Start a pending batch for the Raft log: all writes or all reads. Return False, with nothing done, to fall back to Python."""
-    cdef Core core = engine.core
+    cdef SharedState core = engine.core
     cdef PendingBatch pending = None
-    cdef GatedBatch gated
+    cdef BarrierBatch gated
     cdef Request* request
     cdef size_t begin = requests[at].begin
-    cdef int place, status = WHOLE
+    cdef int place, status = PARSE_COMPLETE
     cdef bint writes
     if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[at]):
         return False
@@ -206,23 +206,23 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
         if not is_on_one_key(engine, request) or core.writes[request.op] != writes or request.end - begin > PENDING_BATCH_BYTES:
             break
         arguments = engine.list_of(request)
-        if not is_admitted(engine, log, request, arguments) or (core.grows[request.op] and not has_room_in_log(engine)):
+        if not is_admitted(engine, log, request, arguments) or (core.grows[request.op] and not has_memory_for_log(engine)):
             break
         if pending is None:
-            core.note_ran()
+            core.record_batch_time()
             pending = PendingBatch(engine)
             pending.writes = writes
-            gated = GatedBatch(pending, engine.router.post)
+            gated = BarrierBatch(pending, engine.router.post)
         gated.add(request, arguments)
         pending.add(-1, request.op)
         pending.end_at = request.end
         at += 1
-        if at == found and status == WHOLE:
-            engine.reader.keep_arguments()
+        if at == found and status == PARSE_COMPLETE:
+            engine.reader.discard_complete()
             at, found = 0, engine.read_batch(base, size, requests, &status)
     if pending is None:
         return False
-    engine.last_op = pending.stops[pending.count - 1].op
+    engine.last_op = pending.reply_slots[pending.count - 1].op
     engine.runs += pending.count
     pending.begin()
     return True
@@ -230,7 +230,7 @@ cdef bint set_out_for_log(Engine engine, const char* base, size_t size, Request*
 
 cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
     """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
-    cdef Post post = engine.router.post
+    cdef ForwardQueue post = engine.router.post
     cdef bint is_plain = request.op == SET and request.count == 3
     if is_plain and post.admitting is log:
         return True
@@ -241,27 +241,27 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
     return True
 
 
-cdef inline bint has_room_in_log(Engine engine) except -1:
+cdef inline bint has_memory_for_log(Engine engine) except -1:
     """Return whether there is memory for a write. On a Raft store, only log entries evict."""
     return not (engine.table.limit or engine.core.memory.bound) or engine.core.keyspace.make_room(engine.store)
 
 
-cdef inline bint answer_get(Engine engine, bytes key, Output* out) except -1:
+cdef inline bint reply_get(Engine engine, bytes key, OutputBuffer* out) except -1:
     """Reply to a GET. Return False to fall back to Python."""
     cdef Record* record = engine.table.find(key)
-    return (record == NULL or not engine.table.has_expired(record)) and engine.answer_value(record, out)
+    return (record == NULL or not engine.table.has_expired(record)) and engine.reply_value(record, out)
 
 
-cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1:
+cdef int run_cleared(Engine engine, PendingBatch pending, OutputBuffer* out) except -1:
     """Run the reads that the log has cleared. If that is interrupted, Python repeats the read barrier for the rest."""
-    cdef GatedBatch reads = pending.reads
+    cdef BarrierBatch reads = pending.reads
     cdef int at = 0
     cdef bint is_unwatched = engine.store.events is None
-    call = engine.other.call_here
+    call = engine.python_engine.call_here
     while at < pending.count and not engine.core.paused and engine.store.log is reads.log:
-        if out.size + engine.long_bytes > engine.replies_max:
+        if out.size + engine.large_bytes > engine.replies_max:
             break
-        if pending.stops[at].op == GET and is_unwatched and answer_get(engine, reads.requests[at][1], out):
+        if pending.reply_slots[at].op == GET and is_unwatched and reply_get(engine, reads.requests[at][1], out):
             at += 1
             continue
         reply = call(reads.entries[at], reads.requests[at])
@@ -269,10 +269,10 @@ cdef int run_cleared(Engine engine, PendingBatch pending, Output* out) except -1
             add_reply(engine, reads.entries[at], reply, out)
         else:
             for text in (reply,) if type(reply) is bytes else reply:
-                engine.add_text(text, out)
+                engine.add_reply_data(text, out)
         at += 1
     if at < pending.count:
         engine.runs -= pending.count - at
         pending.count = at
-        engine.hand_over(reads.requests[at:], PENDING_BATCH_BYTES, out)
+        engine.run_in_python(reads.requests[at:], PENDING_BATCH_BYTES, out)
     return 0

@@ -9,10 +9,10 @@
 #    | bytes written      | free             |
 #    0                    size               capacity
 
-cdef struct Output:
-    char* at
+cdef struct OutputBuffer:
+    char* ptr
     size_t size
-    size_t room
+    size_t capacity
 
 cdef enum:
     OUTPUT_FIRST_BYTES = 16384
@@ -21,30 +21,30 @@ cdef enum:
     REPLY_UNCHECKED_BYTES = 1 << 20
 
 
-cdef inline char* room_in(Output* out, size_t size) except NULL:
+cdef inline char* reserve(OutputBuffer* out, size_t size) except NULL:
     """Ensure space for `size` more bytes and return a pointer to it. The caller then increases `out.size`."""
     cdef size_t room
     cdef char* at
-    if out.size + size > out.room:
-        room = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.room)
+    if out.size + size > out.capacity:
+        room = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.capacity)
         while room < out.size + size:
             room *= 2
-        at = <char*>realloc(out.at, room)
+        at = <char*>realloc(out.ptr, room)
         if at == NULL:
             raise MemoryError
-        out.at, out.room = at, room
-    return out.at + out.size
+        out.ptr, out.capacity = at, room
+    return out.ptr + out.size
 
 
-cdef inline int add(Output* out, const char* text, size_t size) except -1:
+cdef inline int add(OutputBuffer* out, const char* text, size_t size) except -1:
     if not size:
         return 0
-    memcpy(room_in(out, size), text, size)
+    memcpy(reserve(out, size), text, size)
     out.size += size
     return 0
 
 
-cdef inline int number_text(int64_t number, char* text) noexcept nogil:
+cdef inline int format_int64(int64_t number, char* text) noexcept nogil:
     """Write a number in decimal and return its length."""
     cdef char[NUMBER_MAX_BYTES] digits
     cdef uint64_t left = <uint64_t>number if number >= 0 else 0 - <uint64_t>number
@@ -62,23 +62,23 @@ cdef inline int number_text(int64_t number, char* text) noexcept nogil:
     return NUMBER_MAX_BYTES - at
 
 
-cdef inline int add_number(Output* out, char kind, int64_t number) except -1:
+cdef inline int add_number(OutputBuffer* out, char kind, int64_t number) except -1:
     """Append an integer reply, or the header of an array or a bulk string."""
-    cdef char* at = room_in(out, NUMBER_MAX_BYTES + 3)
+    cdef char* at = reserve(out, NUMBER_MAX_BYTES + 3)
     cdef int size
     at[0] = kind
-    size = 1 + number_text(number, at + 1)
+    size = 1 + format_int64(number, at + 1)
     at[size] = c"\r"
     at[size + 1] = c"\n"
     out.size += size + 2
     return 0
 
 
-cdef inline int add_bulk(Output* out, const char* text, size_t size) except -1:
-    cdef char* at = room_in(out, size + NUMBER_MAX_BYTES + 5)
+cdef inline int add_bulk(OutputBuffer* out, const char* text, size_t size) except -1:
+    cdef char* at = reserve(out, size + NUMBER_MAX_BYTES + 5)
     cdef size_t head
     at[0] = c"$"
-    head = 1 + number_text(size, at + 1)
+    head = 1 + format_int64(size, at + 1)
     at[head] = c"\r"
     at[head + 1] = c"\n"
     memcpy(at + head + 2, text, size)

@@ -30,8 +30,8 @@ cdef struct Lua:
     void (*createtable)(lua_State* lua, int items, int others) noexcept nogil
     int (*gettop)(lua_State* lua) noexcept nogil
     void (*settop)(lua_State* lua, int top) noexcept nogil
-    void (*pushvalue)(lua_State* lua, int at) noexcept nogil
-    void (*insert)(lua_State* lua, int at) noexcept nogil
+    void (*pushvalue)(lua_State* lua, int ptr) noexcept nogil
+    void (*insert)(lua_State* lua, int ptr) noexcept nogil
     void (*rawget)(lua_State* lua, int table) noexcept nogil
     void (*rawgeti)(lua_State* lua, int table, int place) noexcept nogil
     void (*rawseti)(lua_State* lua, int table, int place) noexcept nogil
@@ -41,12 +41,12 @@ cdef struct Lua:
     void (*pushboolean)(lua_State* lua, int truth) noexcept nogil
     void (*pushlightuserdata)(lua_State* lua, void* pointer) noexcept nogil
     void (*pushcclosure)(lua_State* lua, hc_lua_function function, int values) noexcept nogil
-    const char* (*tolstring)(lua_State* lua, int at, size_t* size) noexcept nogil
-    double (*tonumber)(lua_State* lua, int at) noexcept nogil
-    int (*toboolean)(lua_State* lua, int at) noexcept nogil
-    void* (*touserdata)(lua_State* lua, int at) noexcept nogil
-    int (*type)(lua_State* lua, int at) noexcept nogil
-    size_t (*objlen)(lua_State* lua, int at) noexcept nogil
+    const char* (*tolstring)(lua_State* lua, int ptr, size_t* size) noexcept nogil
+    double (*tonumber)(lua_State* lua, int ptr) noexcept nogil
+    int (*toboolean)(lua_State* lua, int ptr) noexcept nogil
+    void* (*touserdata)(lua_State* lua, int ptr) noexcept nogil
+    int (*type)(lua_State* lua, int ptr) noexcept nogil
+    size_t (*objlen)(lua_State* lua, int ptr) noexcept nogil
     void (*call)(lua_State* lua, int arguments, int results) noexcept nogil
     int (*pcall)(lua_State* lua, int arguments, int results, int handler) noexcept nogil
     int (*checkstack)(lua_State* lua, int more) noexcept nogil
@@ -83,38 +83,38 @@ cdef enum:
     REPLY_TO
     FAILURE
     GLOBALS
-    HANDED_COUNT
+    SANDBOX_REFS_COUNT
     SHAPES_COUNT = 7
     SCRIPT_ARGUMENTS_MAX_COUNT = 200
     COMMAND_ARGUMENTS_MAX_COUNT = 64
-    NUMBER_ROOM_BYTES = 32
-    SAID_MAX_COUNT = 64
+    NUMBER_BUFFER_BYTES = 32
+    TIMED_OPS_MAX_COUNT = 64
     NESTED_MAX_COUNT = 16
     REPLY_MAX_BYTES = 4 << 20
 
-cdef double WHOLE_MOST = 1e17
+cdef double LUA_NUMBER_MAX = 1e17
 cdef const char* TOO_LONG = b"-ERR the reply is too long for the memory that the script has left\r\n"
 
-cdef struct Scene:
+cdef struct LuaState:
     lua_State* lua
     # Registry references to those values and to other Lua values that the core needs.
-    int[HANDED_COUNT] handed
+    int[SANDBOX_REFS_COUNT] sandbox_refs
     int[SHAPES_COUNT] shapes
     int body
     # The reply of the last command, and the reply of the script.
-    Output answer, reply
+    OutputBuffer command_reply, reply
     PyObject* stage
 
-cdef struct Play:
+cdef struct ScriptCall:
     int place  # the script's registry reference
     bint named  # whether it gets its keys through the global KEYS
     bint resp3
-    int keys_count, others_count
+    int keys_count, args_count
     Argument* arguments
 
 # The state of the sandbox being created, and that of the script the core is running.
-cdef Scene* entering = NULL
-cdef Scene* playing = NULL
+cdef LuaState* new_state = NULL
+cdef LuaState* running_state = NULL
 
 
 def stage_for(str lua_module, long memory_max):
@@ -124,23 +124,23 @@ def stage_for(str lua_module, long memory_max):
         lua_module: path of the extension module that contains Lua.
         memory_max: Lua memory use in bytes above which each command goes through Python.
     """
-    cdef Stage stage
+    cdef LuaRuntime stage
     cdef void* library = dlopen(lua_module.encode(), RTLD_LAZY | RTLD_NOLOAD)
     cdef void** functions = <void**>&lua
-    global entering
+    global new_state
     if library == NULL:
         return None
     for place, name in enumerate(_LUA_NAMES):
         functions[place] = dlsym(library, name)
         if functions[place] == NULL:
             return None
-    stage = Stage(memory_max)
-    entering = &stage.scene
+    stage = LuaRuntime(memory_max)
+    new_state = &stage.state
     return stage
 
 
 @cython.final
-cdef class Known:
+cdef class CachedScript:
     """A script or function that the core can run.
 
     Args:
@@ -155,43 +155,43 @@ cdef class Known:
         used: whether it was called since this flag was last cleared.
     """
 
-    cdef Stage stage
+    cdef LuaRuntime stage
     cdef readonly int place
     cdef bint named, is_plain, reads_only
     cdef public bint used
 
-    def __cinit__(self, Stage stage, int place, bint named, bint is_plain, bint reads_only):
+    def __cinit__(self, LuaRuntime stage, int place, bint named, bint is_plain, bint reads_only):
         self.stage, self.place = stage, place
         self.named, self.is_plain, self.reads_only = named, is_plain, reads_only
 
 
 @cython.final
-cdef class Stage:
+cdef class LuaRuntime:
     """Runs the scripts of one Lua sandbox."""
 
-    cdef Scene scene
+    cdef LuaState state
     cdef int kilobytes_max
     # Runs the scripts' commands.
     cdef Engine engine
     # The running script, its batch, and Python's record of the run (None until Python needs one).
     cdef object script
-    cdef Programme programme
+    cdef ScriptBatch script_batch
     cdef object run
-    cdef Play play
+    cdef ScriptCall script_call
     # Whether the script is read-only, has written, is limited to one slot, and has called Python.
-    cdef bint reads_only, wrote, bound, asked_python
+    cdef bint reads_only, wrote, bound, called_python
     cdef uint32_t slot
-    cdef char[COMMAND_ARGUMENTS_MAX_COUNT * NUMBER_ROOM_BYTES] numbers
-    cdef int[SAID_MAX_COUNT] said
-    cdef int said_count
+    cdef char[COMMAND_ARGUMENTS_MAX_COUNT * NUMBER_BUFFER_BYTES] numbers
+    cdef int[TIMED_OPS_MAX_COUNT] ops_run
+    cdef int ops_run_count
 
     def __cinit__(self, long memory_max):
         self.kilobytes_max = <int>min(memory_max >> 10, 0x7FFFFFFF)
-        self.scene.stage = <PyObject*>self
+        self.state.stage = <PyObject*>self
 
     def __dealloc__(self):
-        free(self.scene.answer.at)
-        free(self.scene.reply.at)
+        free(self.state.command_reply.ptr)
+        free(self.state.reply.ptr)
 
     @property
     def serves(self):
@@ -207,8 +207,8 @@ cdef class Stage:
 
         The result is (script, caller's session, request, is read-only, has written).
         """
-        cdef Programme programme = self.programme
-        if playing != &self.scene or self.run is not None:
+        cdef ScriptBatch programme = self.script_batch
+        if running_state != &self.state or self.run is not None:
             return None
         request = programme.caller.list_of(&programme.requests[programme.done])
         return self.script, programme.caller.session, request, self.reads_only, self.wrote
@@ -217,30 +217,30 @@ cdef class Stage:
         """Report the script's further actions to `run`."""
         self.run = run
 
-    cdef bint perform(self) except -1:
+    cdef bint run_selected(self) except -1:
         """Run the selected script. Return whether it was suspended at some point."""
-        global playing
-        cdef Scene* scene = &self.scene
-        playing = scene
+        global running_state
+        cdef LuaState* scene = &self.state
+        running_state = scene
         scene.reply.size = 0
         lua.rawgeti(scene.lua, REGISTRY, scene.body)
         if lua.pcall(scene.lua, 0, 0, 0):
             lua.settop(scene.lua, -2)
             scene.reply.size = 0
             add(&scene.reply, b"-ERR not enough memory for scripts\r\n", 36)
-        playing = NULL
+        running_state = NULL
         if self.run is None:
             return False
-        self.run, self.asked_python = None, True
+        self.run, self.called_python = None, True
         # The script may have selected another store.
         self.engine.session.store = self.engine.store
         return self.engine.core.server.scripting.ended()
 
-    cdef bint ask(self, lua_State* state, int count) noexcept:
+    cdef bint run_lua_command(self, lua_State* state, int count) noexcept:
         """Run the command on the Lua stack. Return False to fall back to Python. Must not call Lua functions that can raise."""
         cdef Engine engine = self.engine
-        cdef Core core = engine.core
-        cdef Reader reader = engine.reader
+        cdef SharedState core = engine.core
+        cdef RequestParser reader = engine.reader
         cdef Request request
         cdef Argument* name
         cdef const char* text
@@ -260,13 +260,13 @@ cdef class Stage:
                     text = lua.tolstring(state, place + 1, &size)
                 elif kind == IS_NUMBER:
                     number = lua.tonumber(state, place + 1)
-                    if not -WHOLE_MOST < number < WHOLE_MOST:
+                    if not -LUA_NUMBER_MAX < number < LUA_NUMBER_MAX:
                         return False
-                    text = digits = &self.numbers[place * NUMBER_ROOM_BYTES]
+                    text = digits = &self.numbers[place * NUMBER_BUFFER_BYTES]
                     if number == <double><int64_t>number:
-                        size = number_text(<int64_t>number, digits)
+                        size = format_int64(<int64_t>number, digits)
                     else:
-                        size = snprintf(digits, NUMBER_ROOM_BYTES, b"%.17g", number)
+                        size = snprintf(digits, NUMBER_BUFFER_BYTES, b"%.17g", number)
                 else:
                     return False
                 reader.add_argument(text, size)
@@ -277,48 +277,48 @@ cdef class Stage:
                 return False
             request.first, request.count, request.op, request.begin, request.end = 0, count, op, 0, 0
             request.slot, request.hashed = 0, 0
-            self.scene.answer.size = 0
+            self.state.command_reply.size = 0
             if op == core.time_op:
                 if count > 1:
                     return False
-                tell_time(core.server.microseconds(), &self.scene.answer)
+                reply_time(core.server.microseconds(), &self.state.command_reply)
             else:
                 if count > 1:
-                    request.slot, request.hashed = slot_of(name[1].at, name[1].size), hash_of(name[1].at, name[1].size)
-                if self.bound and (not core.has_one_key[op] or not self.play.keys_count or request.slot != self.slot):
+                    request.slot, request.hashed = slot_of(name[1].ptr, name[1].size), hash_of(name[1].ptr, name[1].size)
+                if self.bound and (not core.has_one_key[op] or not self.script_call.keys_count or request.slot != self.slot):
                     return False
-                if not engine.execute(&request, &self.scene.answer) and not self.call(&request):
+                if not engine.execute(&request, &self.state.command_reply) and not self.call(&request):
                     return False
-                if engine.long_texts is not None:
-                    long_one = b"".join(engine.pieces_of(&self.scene.answer))
-                    engine.long_bytes = self.scene.answer.size = 0
-                    add(&self.scene.answer, PyBytes_AS_STRING(long_one), PyBytes_GET_SIZE(long_one))
-            size = self.scene.answer.size
-            if size > LONG_VALUE_BYTES and lua.gc(state, GC_COUNT, 0) + <int64_t>(size >> 10) > 2 * <int64_t>self.kilobytes_max:
-                self.scene.answer.size = 0
-                add(&self.scene.answer, TOO_LONG, strlen(TOO_LONG))
+                if engine.large_strings is not None:
+                    long_one = b"".join(engine.reply_chunks(&self.state.command_reply))
+                    engine.large_bytes = self.state.command_reply.size = 0
+                    add(&self.state.command_reply, PyBytes_AS_STRING(long_one), PyBytes_GET_SIZE(long_one))
+            size = self.state.command_reply.size
+            if size > INLINE_MAX_BYTES and lua.gc(state, GC_COUNT, 0) + <int64_t>(size >> 10) > 2 * <int64_t>self.kilobytes_max:
+                self.state.command_reply.size = 0
+                add(&self.state.command_reply, TOO_LONG, strlen(TOO_LONG))
             if core.writes[op]:
                 self.wrote = True
                 if self.run is not None:
                     self.run.wrote = True
-            if self.said_count < SAID_MAX_COUNT:
-                self.said[self.said_count] = op
-                self.said_count += 1
+            if self.ops_run_count < TIMED_OPS_MAX_COUNT:
+                self.ops_run[self.ops_run_count] = op
+                self.ops_run_count += 1
         except Exception as failure:
             reply = core.explain(engine.session, core.entries[op], failure)
-            self.scene.answer.size = 0
-            add(&self.scene.answer, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
+            self.state.command_reply.size = 0
+            add(&self.state.command_reply, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
         return True
 
     cdef bint call(self, Request* request) except -1:
         """Call the command's Python function directly. Return False if it needs the full Python path."""
         cdef Engine engine = self.engine
-        cdef Core core = engine.core
+        cdef SharedState core = engine.core
         cdef int op = request.op
         function = core.functions[op]
-        if function is None or core.blocks[op] or not core.least[op] <= request.count <= core.most[op]:
+        if function is None or core.blocks[op] or not core.minimum[op] <= request.count <= core.maximum[op]:
             return False
-        self.asked_python = True
+        self.called_python = True
         try:
             reply = function(engine.session, engine.list_of(request))
         except Exception as failure:
@@ -327,14 +327,14 @@ cdef class Stage:
             engine.session.later = None
             return False
         for text in (reply,) if type(reply) is bytes else reply:
-            add(&self.scene.answer, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-        if self.scene.answer.at[0] == c"-":
+            add(&self.state.command_reply, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+        if self.state.command_reply.ptr[0] == c"-":
             core.server.count_error_in_script(core.entries[op], reply if type(reply) is bytes else None)
         return True
 
 
 @cython.final
-cdef class Programme:
+cdef class ScriptBatch:
     """Consecutive script calls of one client: ``EVALSHA digest numkeys key … argument …`` and similar commands.
 
     They run on the separate stack of `hypercache.resp.execution.long_running`, so they must not use data on another stack.
@@ -344,69 +344,69 @@ cdef class Programme:
         finders: functions that look up a script by digest, a script by source, and a function by name.
     """
 
-    cdef Core core
+    cdef SharedState core
     cdef tuple finders
     cdef object work
     cdef Engine caller
     cdef Request[BATCH_COUNT] requests
     cdef int count, done
     # Their replies, and the size limit for those.
-    cdef Output replies
-    cdef size_t room
+    cdef OutputBuffer replies
+    cdef size_t capacity
     # The runtime of the next script, or of the last one.
-    cdef Stage stage
+    cdef LuaRuntime stage
     # Whether blocked clients must be served now.
-    cdef bint serves_others
+    cdef bint must_serve_blocked
 
-    def __cinit__(self, Core core, tuple finders):
+    def __cinit__(self, SharedState core, tuple finders):
         self.core, self.finders, self.work = core, finders, self.run
 
     def __dealloc__(self):
-        free(self.replies.at)
+        free(self.replies.ptr)
 
-    cdef bint choose(self) except -1:
+    cdef bint select_next(self) except -1:
         """Prepare the next script. Return False if there is none or it needs Python."""
         cdef Engine caller = self.caller, engine
-        cdef Core core = self.core
+        cdef SharedState core = self.core
         cdef Request* request = &self.requests[self.done]
         cdef Argument* a = &caller.reader.arguments[request.first]
         cdef int op = request.op, at
         cdef int64_t keys = 0
         cdef bint bound = caller.owns != NULL or caller.clustered
-        cdef Known known
-        cdef Stage stage
+        cdef CachedScript known
+        cdef LuaRuntime stage
         cdef uint32_t slot
         cdef size_t size = 0
-        if self.done == self.count or self.replies.size > self.room or not core.runs_scripts[op] or not caller.runs_here(request):
+        if self.done == self.count or self.replies.size > self.capacity or not core.runs_scripts[op] or not caller.runs_here(request):
             return False
         if not 3 <= request.count <= 3 + SCRIPT_ARGUMENTS_MAX_COUNT:
             return False
-        if not to_int64(a[2].at, a[2].size, &keys) or not 0 <= keys <= request.count - 3 or not caller.has_room():
+        if not to_int64(a[2].ptr, a[2].size, &keys) or not 0 <= keys <= request.count - 3 or not caller.ensure_memory():
             return False
         for at in range(3, request.count):
             size += a[at].size
-        if size > LONG_VALUE_BYTES:
+        if size > INLINE_MAX_BYTES:
             # Lua may not have enough memory for the arguments.
             return False
-        script = self.finders[core.runs_scripts[op] - 1](PyBytes_FromStringAndSize(a[1].at, a[1].size))
+        script = self.finders[core.runs_scripts[op] - 1](PyBytes_FromStringAndSize(a[1].ptr, a[1].size))
         if script is None or script.known is None:
             return False
-        known = <Known>script.known
+        known = <CachedScript>script.known
         if not known.is_plain and (caller.owns != NULL or (not known.reads_only and not core.writes[op])):
             # Its flags restrict where it may run.
             return False
         if bound:
             for at in range(<int>keys):
-                slot = slot_of(a[3 + at].at, a[3 + at].size)
+                slot = slot_of(a[3 + at].ptr, a[3 + at].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
                     return False
         known.used = True
         self.stage = stage = known.stage
-        stage.script, stage.programme, stage.bound, stage.slot = script, self, bound, request.slot
-        stage.reads_only, stage.wrote, stage.said_count = known.reads_only or not core.writes[op], False, 0
-        stage.asked_python = False
-        stage.play.place, stage.play.named, stage.play.resp3 = known.place, known.named, caller.resp3
-        stage.play.keys_count, stage.play.others_count, stage.play.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
+        stage.script, stage.script_batch, stage.bound, stage.slot = script, self, bound, request.slot
+        stage.reads_only, stage.wrote, stage.ops_run_count = known.reads_only or not core.writes[op], False, 0
+        stage.called_python = False
+        stage.script_call.place, stage.script_call.named, stage.script_call.resp3 = known.place, known.named, caller.resp3
+        stage.script_call.keys_count, stage.script_call.args_count, stage.script_call.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
         engine = stage.engine
         engine.last_ms = caller.last_ms
         if engine.store is not caller.store or engine.table is not caller.table:
@@ -420,72 +420,72 @@ cdef class Programme:
         Returns:
             The last script's reply if it was suspended, because other code then waits for it. Otherwise None.
         """
-        cdef Core core = self.core
-        cdef Stage stage
+        cdef SharedState core = self.core
+        cdef LuaRuntime stage
         cdef int64_t took, now
         cdef int at, op
         while True:
             stage, op = self.stage, self.requests[self.done].op
-            was_left = stage.perform()
+            was_left = stage.run_selected()
             now = monotonic_ns()
             took = max(<int64_t>0, now - core.since_ns)
             core.since_ns = now
-            for at in range(stage.said_count):
-                core.note_one(stage.said[at], 0 if was_left else took // stage.said_count)
+            for at in range(stage.ops_run_count):
+                core.record_time(stage.ops_run[at], 0 if was_left else took // stage.ops_run_count)
             if was_left:
-                return PyBytes_FromStringAndSize(stage.scene.reply.at, stage.scene.reply.size)
-            core.note_one(op, took)
+                return PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size)
+            core.record_time(op, took)
             if took >= core.slow_ns:
                 core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
-            if stage.scene.reply.at[0] == c"-":
-                core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(stage.scene.reply.at, stage.scene.reply.size))
-            add(&self.replies, stage.scene.reply.at, stage.scene.reply.size)
+            if stage.state.reply.ptr[0] == c"-":
+                core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size))
+            add(&self.replies, stage.state.reply.ptr, stage.state.reply.size)
             self.done += 1
-            if stage.asked_python:
+            if stage.called_python:
                 # Only Python commands write keys that clients are blocked on.
                 waiting = core.server.waiting
                 if waiting is not None and waiting.pending:
-                    self.serves_others = True
+                    self.must_serve_blocked = True
                     return None
-            if not self.choose():
+            if not self.select_next():
                 return None
 
 
-cdef int play(Engine caller, Request* requests, int count, Output* out) except -1:
+cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* out) except -1:
     """Run the leading script calls among some requests. Return how many were handled; 0 to fall back to Python."""
-    cdef Core core = caller.core
-    cdef Programme programme
-    if core.programme is None:
+    cdef SharedState core = caller.core
+    cdef ScriptBatch programme
+    if core.script_batch is None:
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
-    programme = core.programme
+    programme = core.script_batch
     if programme is None or caller.permissions is not None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
-    programme.caller, programme.count, programme.done, programme.serves_others = caller, count, 0, False
-    programme.replies.size, programme.room = 0, caller.replies_max - out.size
+    programme.caller, programme.count, programme.done, programme.must_serve_blocked = caller, count, 0, False
+    programme.replies.size, programme.capacity = 0, caller.replies_max - out.size
     memcpy(programme.requests, requests, count * sizeof(Request))
-    if not programme.choose():
+    if not programme.select_next():
         return 0
     if core.ran_count:
-        core.note_ran()
+        core.record_batch_time()
     aside = core.server.scheduler
     found = programme.run() if aside.switch is None else aside.switch(programme.work)
     count = programme.done
     if isinstance(found, Exception):
         raise found
-    add(out, programme.replies.at, programme.replies.size)
+    add(out, programme.replies.ptr, programme.replies.size)
     if count:
         caller.last_op = requests[count - 1].op
         caller.runs += count
     if found is not None:
         # The script was suspended, so its reply is delivered as a deferred reply.
         aside.leave(caller.session)
-        caller.take_replies(caller.other.answer_later(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
+        caller.add_python_replies(caller.python_engine.answer_later(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
         return count + 1
-    if programme.serves_others:
+    if programme.must_serve_blocked:
         core.server.waiting.serve()
-    if out.size + caller.long_bytes > caller.replies_max:
+    if out.size + caller.large_bytes > caller.replies_max:
         caller.large = True
     return count
 
@@ -495,32 +495,32 @@ cdef int play(Engine caller, Request* requests, int count, Output* out) except -
 
 cdef int enter(lua_State* state) noexcept nogil:
     """Register the sandbox's values. Return `redis.call`, `redis.pcall`, and functions that retain and release a script."""
-    global entering
-    cdef Scene* scene = entering
+    global new_state
+    cdef LuaState* scene = new_state
     cdef int at
-    if scene == NULL or lua.gettop(state) != HANDED_COUNT:
+    if scene == NULL or lua.gettop(state) != SANDBOX_REFS_COUNT:
         return 0
-    entering = NULL
+    new_state = NULL
     scene.lua = state
-    for at in range(HANDED_COUNT - 1, -1, -1):
-        scene.handed[at] = lua.ref(state, REGISTRY)
+    for at in range(SANDBOX_REFS_COUNT - 1, -1, -1):
+        scene.sandbox_refs[at] = lua.ref(state, REGISTRY)
     for at in range(SHAPES_COUNT):
         lua.pushlstring(state, hc_shapes[at], strlen(hc_shapes[at]))
         scene.shapes[at] = lua.ref(state, REGISTRY)
-    lua.pushcclosure(state, <hc_lua_function>body_of, 0)
+    lua.pushcclosure(state, <hc_lua_function>script_body, 0)
     scene.body = lua.ref(state, REGISTRY)
-    push_caller(scene, scene.handed[CALL], scene.handed[SETTLE])
-    push_caller(scene, scene.handed[PROTECTED_CALL], scene.handed[PROTECTED_SETTLE])
+    push_caller(scene, scene.sandbox_refs[CALL], scene.sandbox_refs[SETTLE])
+    push_caller(scene, scene.sandbox_refs[PROTECTED_CALL], scene.sandbox_refs[PROTECTED_SETTLE])
     lua.pushcclosure(state, keep, 0)
     lua.pushcclosure(state, let_go, 0)
     return 4
 
 
-cdef void push_caller(Scene* scene, int call, int settle) noexcept nogil:
+cdef void push_caller(LuaState* scene, int call, int settle) noexcept nogil:
     lua.pushlightuserdata(scene.lua, scene)
     lua.rawgeti(scene.lua, REGISTRY, call)
     lua.rawgeti(scene.lua, REGISTRY, settle)
-    lua.pushcclosure(scene.lua, called, 3)
+    lua.pushcclosure(scene.lua, redis_call, 3)
 
 
 cdef int keep(lua_State* state) noexcept nogil:
@@ -534,21 +534,21 @@ cdef int let_go(lua_State* state) noexcept nogil:
     return 0
 
 
-cdef int called(lua_State* state) noexcept nogil:
+cdef int redis_call(lua_State* state) noexcept nogil:
     """Run a command for a script: ``redis.call(name, argument, …)``."""
-    cdef Scene* scene = <Scene*>lua.touserdata(state, GLOBALS_AT - 1)
+    cdef LuaState* scene = <LuaState*>lua.touserdata(state, GLOBALS_AT - 1)
     cdef int count = lua.gettop(state)
-    if playing != scene or not (<Asked>ask)(scene, state, count):
+    if running_state != scene or not (<CommandRunner>run_command_callback)(scene, state, count):
         lua.pushvalue(state, GLOBALS_AT - 2)
         lua.insert(state, 1)
         lua.call(state, count, MULTRET)
         return lua.gettop(state)
     lua.settop(state, 0)
-    if push_reply(state, scene.answer.at, NESTED_MAX_COUNT) == NULL:
+    if push_reply(state, scene.command_reply.ptr, NESTED_MAX_COUNT) == NULL:
         # An error or a rare reply type: convert it in Lua.
         lua.settop(state, 0)
         lua.pushvalue(state, GLOBALS_AT - 3)
-        lua.pushlstring(state, scene.answer.at, scene.answer.size)
+        lua.pushlstring(state, scene.command_reply.ptr, scene.command_reply.size)
         lua.pushlstring(state, b"reply", 5)
         lua.call(state, 2, 1)
     return 1
@@ -597,53 +597,53 @@ cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcep
 
 # These are called only while the core runs a script.
 
-ctypedef bint (*Asked)(Scene* scene, lua_State* state, int count) noexcept nogil
+ctypedef bint (*CommandRunner)(LuaState* scene, lua_State* state, int count) noexcept nogil
 
 
-cdef bint ask(Scene* scene, lua_State* state, int count) noexcept:
-    return (<Stage>scene.stage).ask(state, count)
+cdef bint run_command_callback(LuaState* scene, lua_State* state, int count) noexcept:
+    return (<LuaRuntime>scene.stage).run_lua_command(state, count)
 
 
-cdef int body_of(lua_State* state) noexcept:
+cdef int script_body(lua_State* state) noexcept:
     """Run the selected script and write its reply."""
-    cdef Scene* scene = playing
-    cdef Output* reply = &scene.reply
-    cdef Play play = (<Stage>scene.stage).play
+    cdef LuaState* scene = running_state
+    cdef OutputBuffer* reply = &scene.reply
+    cdef ScriptCall play = (<LuaRuntime>scene.stage).script_call
     cdef Argument* a = play.arguments
     cdef const char* text
     cdef size_t size
     cdef int at
-    lua.rawgeti(state, REGISTRY, scene.handed[PREPARE])
+    lua.rawgeti(state, REGISTRY, scene.sandbox_refs[PREPARE])
     lua.pushnumber(state, 3 if play.resp3 else 2)
     lua.call(state, 1, 0)
-    lua.rawgeti(state, REGISTRY, scene.handed[EXPLAINED])
+    lua.rawgeti(state, REGISTRY, scene.sandbox_refs[EXPLAINED])
     lua.rawgeti(state, REGISTRY, play.place)
     lua.createtable(state, play.keys_count, 0)
     for at in range(play.keys_count):
-        lua.pushlstring(state, a[at].at, a[at].size)
+        lua.pushlstring(state, a[at].ptr, a[at].size)
         lua.rawseti(state, -2, at + 1)
     a += play.keys_count
-    lua.createtable(state, play.others_count, 0)
-    for at in range(play.others_count):
-        lua.pushlstring(state, a[at].at, a[at].size)
+    lua.createtable(state, play.args_count, 0)
+    for at in range(play.args_count):
+        lua.pushlstring(state, a[at].ptr, a[at].size)
         lua.rawseti(state, -2, at + 1)
     if play.named:
-        lua.rawgeti(state, REGISTRY, scene.handed[GLOBALS])
+        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[GLOBALS])
         lua.pushvalue(state, 3)
         lua.setfield(state, 5, b"KEYS")
         lua.pushvalue(state, 4)
         lua.setfield(state, 5, b"ARGV")
         lua.settop(state, 4)
     if lua.pcall(state, 2, 1, 1):
-        lua.rawgeti(state, REGISTRY, scene.handed[FAILURE])
+        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[FAILURE])
         lua.insert(state, 2)
         lua.call(state, 1, 1)
-    elif speaks_plainly(scene) and write_reply(state, 2, reply, scene.shapes, play.resp3, NESTED_MAX_COUNT):
+    elif uses_resp2(scene) and write_reply(state, 2, reply, scene.shapes, play.resp3, NESTED_MAX_COUNT):
         return 0
     else:
         reply.size = 0
         lua.settop(state, 2)
-        lua.rawgeti(state, REGISTRY, scene.handed[REPLY_TO])
+        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[REPLY_TO])
         lua.insert(state, 2)
         lua.call(state, 1, 1)
     text = lua.tolstring(state, 2, &size)
@@ -651,12 +651,12 @@ cdef int body_of(lua_State* state) noexcept:
     return 0
 
 
-cdef bint speaks_plainly(Scene* scene) noexcept:
+cdef bint uses_resp2(LuaState* scene) noexcept:
     """Return whether the script still uses RESP2 for its commands. That affects how its result is converted."""
-    return (<Stage>scene.stage).run is None or (<Stage>scene.stage).engine.session.resp == 2
+    return (<LuaRuntime>scene.stage).run is None or (<LuaRuntime>scene.stage).engine.session.resp == 2
 
 
-cdef bint write_reply(lua_State* state, int at, Output* out, int* shapes, bint resp3, int depth) noexcept:
+cdef bint write_reply(lua_State* state, int at, OutputBuffer* out, int* shapes, bint resp3, int depth) noexcept:
     """Convert a Lua value to a reply. Return False if Lua code must convert it."""
     cdef int kind = lua.type(state, at), place, count
     cdef const char* text

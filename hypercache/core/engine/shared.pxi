@@ -3,32 +3,32 @@
 cdef enum:
     BATCH_COUNT = 128
     # How many requests ahead a key's bucket and its record are prefetched.
-    PLACE_LEAD_COUNT = 16
+    BUCKET_LEAD_COUNT = 16
     RECORD_LEAD_COUNT = 8
     KEYS_COUNT = 64
-    HANDED_OVER_MAX_COUNT = 4096
+    FALLBACK_MAX_COUNT = 4096
     SPARE_MAX_BYTES = 1 << 20
     DURATIONS_COUNT = 20
     IF_PREFIXED = 2
     PREFIXES_MAX_COUNT = 8
 
 
-cdef frozenset _NOTHING = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
+cdef frozenset _NIL_REPLIES = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
 
 
-cdef class Door
+cdef class EventLoop
 cdef class PendingBatch
-cdef class GatedBatch
-cdef class Post
-cdef class Line
-cdef class Stage
-cdef class Programme
-cdef class Queue
+cdef class BarrierBatch
+cdef class ForwardQueue
+cdef class ClientConnection
+cdef class LuaRuntime
+cdef class ScriptBatch
+cdef class Transaction
 cdef class FanOut
 
 
 @cython.final
-cdef class Core:
+cdef class SharedState:
     """State shared by the engines of a node.
 
     Args:
@@ -54,46 +54,46 @@ cdef class Core:
     cdef public int64_t slow_ns
     cdef public int64_t received, sent
     # Placeholder for stores without a table.
-    cdef Table nothing
-    cdef Output spare
+    cdef Table empty_table
+    cdef OutputBuffer spare
     cdef char* scratch
     # Hash table from command name to opcode.
-    cdef uint64_t[PLACES_COUNT][3] names
-    cdef int[PLACES_COUNT] ops
+    cdef uint64_t[NAME_BUCKETS_COUNT][3] names
+    cdef int[NAME_BUCKETS_COUNT] ops
     # Command metadata by opcode. Opcodes from `OPS_COUNT` up are commands that only Python implements.
     cdef list entries, functions
     cdef frozenset quiet
     cdef int known
-    cdef int[KNOWN_MAX_COUNT] least, most
-    cdef bint[KNOWN_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
+    cdef int[COMMANDS_MAX_COUNT] minimum, maximum
+    cdef bint[COMMANDS_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
     # Whether the command declares `Command.wants`.
-    cdef bint[KNOWN_MAX_COUNT] wants_feature
+    cdef bint[COMMANDS_MAX_COUNT] wants_feature
     # For a command with subcommands, their opcodes by name; otherwise None.
-    cdef list parts
+    cdef list subcommand_ops
     # Index in `SUBCOMMAND_NAMES`; 0 for none.
-    cdef int[KNOWN_MAX_COUNT] part
-    cdef int[KNOWN_MAX_COUNT] key_at
+    cdef int[COMMANDS_MAX_COUNT] subcommand_id
+    cdef int[COMMANDS_MAX_COUNT] key_index
     # The first key, the last key and the step between keys; 0 if the keys do not follow such a rule.
-    cdef int[KNOWN_MAX_COUNT][3] keys_at
+    cdef int[COMMANDS_MAX_COUNT][3] key_range
     # Whether it may change the session's state, has one key at a fixed position, and may be queued in a compiled transaction.
-    cdef bint[KNOWN_MAX_COUNT] changes_session, has_slot, on_data
+    cdef bint[COMMANDS_MAX_COUNT] changes_session, has_slot, on_data
     # For a script command, 1 + the index of its lookup function.
-    cdef int[KNOWN_MAX_COUNT] runs_scripts
+    cdef int[COMMANDS_MAX_COUNT] runs_scripts
     cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op
     # A transaction object for reuse, and the number of queued commands that have not run.
-    cdef Queue spare_queue
+    cdef Transaction spare_queue
     cdef int64_t queued
     cdef readonly FanOut fan_out
     # The deterministic command to replicate in place of a random one; None to replicate the command itself.
-    cdef list told
+    cdef list replicate_as
     # Runs scripts without Python; None until Lua is started.
-    cdef Programme programme
+    cdef ScriptBatch script_batch
     cdef object explain
     # The queue in which batches wait for the end of the round (`reply_barrier.pxi`); None until first used.
-    cdef Post post
+    cdef ForwardQueue post
     # Latency histogram (`hypercache.resp.stats.histogram`) and total time by opcode; the opcodes run since the clock was last read.
-    cdef int64_t[KNOWN_MAX_COUNT][DURATIONS_COUNT] durations
-    cdef int64_t[KNOWN_MAX_COUNT] total_ns
+    cdef int64_t[COMMANDS_MAX_COUNT][DURATIONS_COUNT] durations
+    cdef int64_t[COMMANDS_MAX_COUNT] total_ns
     cdef int[BATCH_COUNT] ran
     cdef int ran_count
     cdef int64_t since_ns
@@ -103,17 +103,17 @@ cdef class Core:
         self.keyspace = keyspace
         self.explain = explain
         self.memory = memory or Memory()
-        self.nothing = Table(0, Random(1))
+        self.empty_table = Table(0, Random(1))
         self.fan_out = FanOut(server.channels)
-        self.entries = [None] * KNOWN_MAX_COUNT
-        self.functions = [None] * KNOWN_MAX_COUNT
-        self.parts = [None] * KNOWN_MAX_COUNT
+        self.entries = [None] * COMMANDS_MAX_COUNT
+        self.functions = [None] * COMMANDS_MAX_COUNT
+        self.subcommand_ops = [None] * COMMANDS_MAX_COUNT
         self.scratch = <char*>malloc(SCRATCH_BYTES)
         if self.scratch == NULL:
             raise MemoryError
 
     def __dealloc__(self):
-        free(self.spare.at)
+        free(self.spare.ptr)
         free(self.scratch)
 
     def serve(self, own, commands, simple, quiet):
@@ -127,20 +127,20 @@ cdef class Core:
         """
         cdef int place
         self.quiet = quiet
-        for place in range(PLACES_COUNT):
+        for place in range(NAME_BUCKETS_COUNT):
             self.ops[place] = -1
         for place, name in enumerate(NAMES):
             entry = own.get(name.decode().lower())
             if entry is not None:
-                self.know(place, entry, entry.only_runs)
+                self.register(place, entry, entry.only_runs)
         self.known = OPS_COUNT
         self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = -2
         for entry in commands:
             # In scripts, TIME is an ordinary command.
-            is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in ALONE)
-            if is_usual and not any(each is entry for each in self.entries) and self.known < KNOWN_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
-                self.know(self.known, entry, True)
-                self.take_part(self.known, entry, own.get(entry.name) is entry)
+            is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in SPECIAL_COMMANDS)
+            if is_usual and not any(each is entry for each in self.entries) and self.known < COMMANDS_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
+                self.register(self.known, entry, True)
+                self.enable_subcommand(self.known, entry, own.get(entry.name) is entry)
                 if entry.name == "time":
                     self.time_op = self.known
                 elif entry.name == "multi":
@@ -154,37 +154,37 @@ cdef class Core:
                 elif entry.name == "select":
                     self.select_op = self.known
                 self.known += 1
-            elif entry.subcommands and self.known < KNOWN_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
+            elif entry.subcommands and self.known < COMMANDS_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
                 op = self.known
-                self.know(op, entry, False)
+                self.register(op, entry, False)
                 self.known += 1
-                self.parts[op] = {}
+                self.subcommand_ops[op] = {}
                 for word, part in entry.subcommands.items():
-                    if (part.only_runs or part.name in simple) and self.known < KNOWN_MAX_COUNT:
+                    if (part.only_runs or part.name in simple) and self.known < COMMANDS_MAX_COUNT:
                         self.describe(self.known, part, True)
-                        self.take_part(self.known, part, own.get(entry.name) is entry)
-                        self.parts[op][word] = self.known
+                        self.enable_subcommand(self.known, part, own.get(entry.name) is entry)
+                        self.subcommand_ops[op][word] = self.known
                         self.known += 1
 
-    cdef int take_part(self, int op, entry, bint is_own) except -1:
+    cdef int enable_subcommand(self, int op, entry, bint is_own) except -1:
         """Enable the compiled implementation of a command that has no fixed opcode."""
-        if is_own and entry.name in PART_NAMES:
-            self.part[op] = PART_NAMES.index(entry.name)
+        if is_own and entry.name in SUBCOMMAND_NAMES:
+            self.subcommand_id[op] = SUBCOMMAND_NAMES.index(entry.name)
         return 0
 
-    cdef int part_of(self, int op, Argument* word) except -2:
+    cdef int subcommand_op(self, int op, Argument* word) except -2:
         """Return a subcommand's opcode, or -1 if only the Python engine knows it."""
-        return self.parts[op].get(PyBytes_FromStringAndSize(word.at, word.size).lower(), -1)
+        return self.subcommand_ops[op].get(PyBytes_FromStringAndSize(word.ptr, word.size).lower(), -1)
 
-    cdef int know(self, int op, entry, bint runs) except -1:
+    cdef int register(self, int op, entry, bint runs) except -1:
         """Add a command to the name table."""
         cdef uint64_t[3] name
         cdef bytes text = entry.name.encode()
         cdef int place
-        name_of(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), name)
+        pack_name(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), name)
         place = place_of(name)
         while self.ops[place] >= 0:
-            place = (place + 1) % PLACES_COUNT
+            place = (place + 1) % NAME_BUCKETS_COUNT
         self.names[place][0], self.names[place][1], self.names[place][2] = name[0], name[1], name[2]
         self.ops[place] = op
         return self.describe(op, entry, runs)
@@ -192,13 +192,13 @@ cdef class Core:
     cdef int describe(self, int op, entry, bint runs) except -1:
         """Cache a command's metadata. With `runs`, the engine may call its Python function directly."""
         self.entries[op] = entry
-        if runs and not entry.runs_script and (entry.name == "time" or entry.name not in ALONE):
+        if runs and not entry.runs_script and (entry.name == "time" or entry.name not in SPECIAL_COMMANDS):
             self.functions[op] = entry.function
         self.changes_session[op], self.on_data[op] = entry.touches_session and entry.name not in self.quiet, entry.only_runs
         # When one stream is read, its key is second to last, before the id.
-        self.key_at[op] = 3 if entry.runs_script else -2 if key_layout(op) == KEYS_STREAMS else entry.only_key or 1
-        self.keys_at[op][0], self.keys_at[op][1], self.keys_at[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
-        self.least[op], self.most[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
+        self.key_index[op] = 3 if entry.runs_script else -2 if key_layout(op) == KEYS_STREAMS else entry.only_key or 1
+        self.key_range[op][0], self.key_range[op][1], self.key_range[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
+        self.minimum[op], self.maximum[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
         self.wants_feature[op] = entry.wants is not None
         self.has_slot[op] = entry.only_key > 0
@@ -214,24 +214,24 @@ cdef class Core:
     @property
     def stage(self):
         """The runtime of the last script that the core started, or None."""
-        return None if self.programme is None else self.programme.stage
+        return None if self.script_batch is None else self.script_batch.stage
 
     def play(self, finders):
         """Enable the script fast path, given lookup functions by digest, by source and by function name."""
         # Every sandbox calls this, and one may be created for the very script that is about to run.
-        if self.programme is None:
-            self.programme = Programme(self, finders)
+        if self.script_batch is None:
+            self.script_batch = ScriptBatch(self, finders)
 
     cpdef hand_in(self):
         """Submit pending batches before a script starts: barriers replicate all changes, even those of a suspended script."""
-        if self.post is not None and self.post.gated:
+        if self.post is not None and self.post.barrier_batches:
             self.post.hand_in()
 
     def allowed_by(self, rights):
         """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""
         cdef int op
         if rights.mask is None:
-            mask = bytearray(KNOWN_MAX_COUNT)
+            mask = bytearray(COMMANDS_MAX_COUNT)
             for op, entry in enumerate(self.entries):
                 if entry is None or entry.channels:
                     continue
@@ -261,7 +261,7 @@ cdef class Core:
                 total += calls
         return total
 
-    cdef void note_ran(self) noexcept:
+    cdef void record_batch_time(self) noexcept:
         """Record the commands run since the last call with their average duration. Reading the clock costs as much as a GET."""
         cdef int64_t now = monotonic_ns()
         cdef int64_t took
@@ -276,7 +276,7 @@ cdef class Core:
             self.ran_count = 0
         self.since_ns = now
 
-    cdef void note_one(self, int op, int64_t took) noexcept:
+    cdef void record_time(self, int op, int64_t took) noexcept:
         """Record one command's duration."""
         cdef int place = 0
         while place < DURATIONS_COUNT - 1 and took >> 2 * place:
@@ -289,30 +289,30 @@ cdef class Core:
         cdef int place
         if name.size > NAME_MAX_BYTES:
             return -1
-        name_of(name.at, name.size, wanted)
+        pack_name(name.ptr, name.size, wanted)
         place = place_of(wanted)
         while self.ops[place] >= 0:
             if self.names[place][0] == wanted[0] and self.names[place][1] == wanted[1] and self.names[place][2] == wanted[2]:
                 return self.ops[place]
-            place = (place + 1) % PLACES_COUNT
+            place = (place + 1) % NAME_BUCKETS_COUNT
         return -1
 
-    cdef Output take_output(self):
+    cdef OutputBuffer acquire_buffer(self):
         """Return a reply buffer: the reusable one, or an empty one if that is in use."""
-        cdef Output out = self.spare
-        self.spare.at = NULL
-        self.spare.size = self.spare.room = 0
+        cdef OutputBuffer out = self.spare
+        self.spare.ptr = NULL
+        self.spare.size = self.spare.capacity = 0
         return out
 
-    cdef void give_back(self, Output* out) noexcept:
-        if self.spare.at == NULL and out.room <= SPARE_MAX_BYTES:
+    cdef void release_buffer(self, OutputBuffer* out) noexcept:
+        if self.spare.ptr == NULL and out.capacity <= SPARE_MAX_BYTES:
             self.spare = out[0]
             self.spare.size = 0
         else:
-            free(out.at)
+            free(out.ptr)
 
 
-cdef inline void name_of(const char* text, size_t size, uint64_t* name) noexcept nogil:
+cdef inline void pack_name(const char* text, size_t size, uint64_t* name) noexcept nogil:
     """Pack a name, in upper case, and its length into three words. Only letters map to upper-case letters."""
     cdef const uint8_t* at = <const uint8_t*>text
     name[1] = name[2] = 0

@@ -6,30 +6,30 @@
 
 from hypercache.limits import REPLICATION_RUN_BYTES
 
-cdef Py_ssize_t RUN_BYTES = REPLICATION_RUN_BYTES
-cdef size_t TOLD_VALUE_BYTES = AMENDED_VALUE_MIN_BYTES
+cdef Py_ssize_t RECORD_BATCH_BYTES = REPLICATION_RUN_BYTES
+cdef size_t BATCHED_VALUE_MAX_BYTES = AMENDED_VALUE_MIN_BYTES
 
 
 @cython.final
-cdef class Listener:
+cdef class ReplicaSender:
     """Sends changes to one replica. Also the sink for its responses.
 
     Args:
         peer: the replica's `hypercache.replication.stream.peer_feed.PeerFeed`.
     """
 
-    cdef Sender line
+    cdef Sender conn
     cdef object feed, answered
     cdef dict window, plans
     cdef Py_ssize_t window_count, window_bytes
     cdef double timeout
     cdef bint backs_off
     # The message being built for it, and the keys in that message.
-    cdef Run run
+    cdef RecordBatch run
     cdef list keys
 
-    def __cinit__(self, Teller teller not None, peer):
-        self.line, self.feed, self.answered = peer.link.line, peer.feed, peer.answered
+    def __cinit__(self, ChangeSender teller not None, peer):
+        self.conn, self.feed, self.answered = peer.link.line, peer.feed, peer.answered
         self.window, self.window_count, self.window_bytes = self.feed.window, self.feed.window_count, self.feed.window_bytes
         self.plans, self.timeout, self.backs_off = teller.plans, peer.link.factory.settings.bulk_timeout, self.feed.backs_off
 
@@ -43,15 +43,15 @@ cdef class Listener:
         self.feed.unanswered_bytes -= self.window.pop(number).size
         return True
 
-    cdef bint takes(self, size_t size) except -1:
+    cdef bint can_send(self, size_t size) except -1:
         """Return True if `size` bytes fit without filling the window. Otherwise the Python path must request acks."""
         if len(self.window) + 1 >= self.window_count or self.feed.unanswered_bytes + size >= self.window_bytes:
             return False
-        return size <= self.line.carried[REPLICATE_DATA] and self.line.may_ask() and self.line.outgoing.writable
+        return size <= self.conn.max_payload[REPLICATE_DATA] and self.conn.can_request() and self.conn.outgoing.writable
 
 
 @cython.final
-cdef class Plan:
+cdef class ReplicationPlan:
     """The replicas that get one store's changes.
 
     Args:
@@ -62,15 +62,15 @@ cdef class Plan:
     cdef object store, replicas, targets
     cdef dict listeners
     # The senders that build a message. If every node has every slot, one message serves all.
-    cdef list made_for
+    cdef list builders
 
     def __cinit__(self, store, dict listeners not None, targets):
         self.store, self.replicas, self.listeners, self.targets = store, store.replicas, listeners, targets
-        self.made_for = list(listeners.values())[: 1 if targets is None else None]
+        self.builders = list(listeners.values())[: 1 if targets is None else None]
 
 
 @cython.final
-cdef class Teller:
+cdef class ChangeSender:
     """Sends changes to replicas whenever the fast path applies.
 
     Args:
@@ -92,7 +92,7 @@ cdef class Teller:
 
     cpdef tell(self, Table table):
         """Send as much of a table's journal as possible."""
-        cdef Plan plan
+        cdef ReplicationPlan plan
         cdef dict dirty = table.dirty
         cdef list keys, left
         if (not table.direct or table.received or table.lapsed or dirty is None or self.traced.held
@@ -126,65 +126,65 @@ cdef class Teller:
                 return True
         return False
 
-    cpdef list tell_keys(self, Plan plan, Table table, list keys, change):
+    cpdef list tell_keys(self, ReplicationPlan plan, Table table, list keys, change):
         """Send keys that were set or deleted. Return those that need their own message or do not fit in the window."""
         cdef list left = []
         cdef Py_ssize_t at = 0, end
         while at < len(keys):
-            end = self.tell_some(plan, table, keys, at, change, left)
+            end = self.send_next(plan, table, keys, at, change, left)
             if end == at:
                 return left + keys[at:]
             at = end
         return left
 
-    cdef Py_ssize_t tell_some(self, Plan plan, Table table, list keys, Py_ssize_t first, change, list left) except -1:
+    cdef Py_ssize_t send_next(self, ReplicationPlan plan, Table table, list keys, Py_ssize_t first, change, list left) except -1:
         """Send each replica one message with the next keys. Return the index of the first unsent key."""
-        cdef Listener listener
+        cdef ReplicaSender listener
         cdef Py_ssize_t at = first
         cdef bint is_full = False
         cdef bytes key
         try:
-            for listener in plan.made_for:
+            for listener in plan.builders:
                 listener.keys = []
-                begin_run(&listener.run, plan.store.name, RUN_BYTES)
+                begin_batch(&listener.run, plan.store.name, RECORD_BATCH_BYTES)
             while at < len(keys) and not is_full:
                 key = keys[at]
                 at += 1
                 if plan.targets is None:
-                    is_full = self.add(plan.made_for[0], plan, table, key, change, left)
+                    is_full = self.add(plan.builders[0], plan, table, key, change, left)
                     continue
                 for node in plan.targets[slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
                     is_full |= self.add(plan.listeners[node], plan, table, key, change, left)
             for listener in plan.listeners.values():
-                if not listener.takes(payload_bytes(&(<Listener>plan.made_for[0] if plan.targets is None else listener).run)):
+                if not listener.can_send(payload_bytes(&(<ReplicaSender>plan.builders[0] if plan.targets is None else listener).run)):
                     return first
-            for listener in plan.made_for:
+            for listener in plan.builders:
                 if listener.run.count and not self.send(plan, listener, change):
                     # Sending a key twice is harmless.
                     return first
             return at
         finally:
-            for listener in plan.made_for:
-                end_run(&listener.run)
-                memset(&listener.run, 0, sizeof(Run))
+            for listener in plan.builders:
+                free_batch(&listener.run)
+                memset(&listener.run, 0, sizeof(RecordBatch))
 
-    cdef bint add(self, Listener listener, Plan plan, Table table, bytes key, change, list left) except -1:
+    cdef bint add(self, ReplicaSender listener, ReplicationPlan plan, Table table, bytes key, change, list left) except -1:
         """Add a key to a replica's message, unless it needs its own. Return whether the message is full."""
-        if tell_one(&listener.run, plan.store, table, key, change, TOLD_VALUE_BYTES, self.deletion_of):
+        if encode_key(&listener.run, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
             listener.keys.append(key)
         else:
             left.append(key)
-        return is_run_full(&listener.run)
+        return is_batch_full(&listener.run)
 
-    cdef bint send(self, Plan plan, Listener maker, change) except -1:
+    cdef bint send(self, ReplicationPlan plan, ReplicaSender maker, change) except -1:
         """Send a message to its recipients. Return False if no request number is available."""
-        cdef Listener listener
-        cdef Sender line = maker.line
-        cdef size_t size = payload_bytes(&maker.run), begin = line.whole
+        cdef ReplicaSender listener
+        cdef Sender line = maker.conn
+        cdef size_t size = payload_bytes(&maker.run), begin = line.complete_size
         cdef uint32_t number = line.next_number()
         cdef list listeners = list(plan.listeners.values()) if plan.targets is None else [maker]
         for listener in listeners:
-            if not number or number in listener.line.awaited:
+            if not number or number in listener.conn.awaited:
                 return False
         sent = self.make_sent(plan.store.name, b"", RECORDS_OPERATION, size, 0, change, None, self.make_keys(maker.keys, change))
         line.begin(REPLICATE_DATA, IS_NUMBERED, number)
@@ -192,31 +192,31 @@ cdef class Teller:
         line.end()
         for listener in listeners:
             if listener is not maker:
-                listener.line.out.size = listener.line.whole
-                add(&listener.line.out, line.out.at + begin, line.whole - begin)
-                listener.line.keep(REPLICATE_DATA)
+                listener.conn.out.size = listener.conn.complete_size
+                add(&listener.conn.out, line.out.ptr + begin, line.complete_size - begin)
+                listener.conn.keep(REPLICATE_DATA)
             listener.window[number] = sent
             listener.feed.unanswered_bytes += size
-            listener.line.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, listener, listener.timeout)
+            listener.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, listener, listener.timeout)
         for listener in listeners:
-            listener.line.send(True)
+            listener.conn.send(True)
         return True
 
 
-cdef inline size_t payload_bytes(Run* run) noexcept:
+cdef inline size_t payload_bytes(RecordBatch* run) noexcept:
     """Return the payload size of a batch's request, which contains the store name twice."""
-    return NUMBERED_BYTES + REPLICATE_HEAD_BYTES + 2 * run.head.size - RUN_HEAD_BYTES + run.gone.size + run.records.size
+    return NUMBERED_BYTES + REPLICATE_HEAD_BYTES + 2 * run.head.size - BATCH_HEAD_BYTES + run.deletions.size + run.records.size
 
 
-cdef int add_records_request(Output* out, Run* run) except -1:
+cdef int add_records_request(OutputBuffer* out, RecordBatch* run) except -1:
     """Append the ReplicateData message for a batch (`hypercache.changes.message_builder.records_request`)."""
-    cdef uint8_t* at = <uint8_t*>room_in(out, REPLICATE_HEAD_BYTES)
+    cdef uint8_t* at = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES)
     memset(at, 0, REPLICATE_HEAD_BYTES)
-    at[0], at[1] = RECORDS_OPERATION, <uint8_t>run.head.at[0]
-    hc_put32(at + 6, <uint32_t>(run.head.size + run.gone.size + run.records.size))
+    at[0], at[1] = RECORDS_OPERATION, <uint8_t>run.head.ptr[0]
+    hc_put32(at + 6, <uint32_t>(run.head.size + run.deletions.size + run.records.size))
     out.size += REPLICATE_HEAD_BYTES
-    hc_put32(<uint8_t*>run.head.at + 1, run.count)
-    add(out, run.head.at + RUN_HEAD_BYTES, run.head.size - RUN_HEAD_BYTES)
-    add(out, run.head.at, run.head.size)
-    add(out, run.gone.at, run.gone.size)
-    return add(out, run.records.at, run.records.size)
+    hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
+    add(out, run.head.ptr + BATCH_HEAD_BYTES, run.head.size - BATCH_HEAD_BYTES)
+    add(out, run.head.ptr, run.head.size)
+    add(out, run.deletions.ptr, run.deletions.size)
+    return add(out, run.records.ptr, run.records.size)

@@ -22,7 +22,7 @@ cdef dict _PART_KINDS = {
 }
 
 
-cdef struct LayoutPart:
+cdef struct LayoutField:
     int kind
     size_t size
     # For a fixed-size field, its offset. Otherwise the index of the field that holds its length or count.
@@ -46,11 +46,11 @@ cdef class Layout:
     cdef int type, count
     cdef bint trails
     cdef size_t fixed_bytes
-    cdef LayoutPart[PARTS_MAX_COUNT] parts
+    cdef LayoutField[PARTS_MAX_COUNT] parts
     cdef list names, entries
 
     def __cinit__(self, make, parts, bint trails, entries, dict in_python):
-        cdef LayoutPart* part
+        cdef LayoutField* part
         cdef dict announced = {}
         if len(parts) > PARTS_MAX_COUNT or any([type(each).__name__ not in _PART_KINDS for each in parts]):
             raise ValueError("too many fields, or a field of an unsupported kind")
@@ -95,31 +95,31 @@ cdef class Layout:
     cdef bytes encoded(self, message, size_t head):
         """Return the payload, preceded by a frame header if `head` is not 0. Return None to fall back to Python."""
         # 1 kB is faster to allocate than the initial size of a reply buffer.
-        cdef Output out = Output(<char*>malloc(MESSAGE_FIRST_BYTES), head, MESSAGE_FIRST_BYTES)
+        cdef OutputBuffer out = OutputBuffer(<char*>malloc(MESSAGE_FIRST_BYTES), head, MESSAGE_FIRST_BYTES)
         cdef uint8_t* frame
-        if out.at == NULL:
+        if out.ptr == NULL:
             raise MemoryError
         try:
             if not self.write(message, &out) or out.size >> 32:
                 return None
             if head:
-                frame = <uint8_t*>out.at
+                frame = <uint8_t*>out.ptr
                 hc_put32(frame, MAGIC)
                 frame[4], frame[5] = BASE, <uint8_t>self.type
                 hc_put32(frame + 6, <uint32_t>(out.size - head))
                 hc_put32(frame + 10, <uint32_t>crc32_of(frame + head, out.size - head))
-            return PyBytes_FromStringAndSize(out.at, out.size)
+            return PyBytes_FromStringAndSize(out.ptr, out.size)
         finally:
-            free(out.at)
+            free(out.ptr)
 
-    cdef bint write(self, message, Output* out) except -1:
+    cdef bint write(self, message, OutputBuffer* out) except -1:
         """Append a message. Return False to fall back to Python."""
         cdef size_t begin = out.size
-        cdef LayoutPart* part
+        cdef LayoutField* part
         cdef int at
         cdef const char* text
         cdef Py_ssize_t size
-        memset(room_in(out, self.fixed_bytes), 0, self.fixed_bytes)
+        memset(reserve(out, self.fixed_bytes), 0, self.fixed_bytes)
         out.size += self.fixed_bytes
         for at in range(self.count):
             part = &self.parts[at]
@@ -127,13 +127,13 @@ cdef class Layout:
                 continue
             value = getattr(message, self.names[at])
             if part.kind == FLAG_PART:
-                out.at[begin + part.place] = 1 if value else 0
+                out.ptr[begin + part.place] = 1 if value else 0
                 continue
             if part.kind == NUMBER_PART:
                 if not isinstance(value, int):
                     return False
                 try:
-                    if not put_part(out.at + begin, part, <uint64_t>value):
+                    if not put_part(out.ptr + begin, part, <uint64_t>value):
                         return False
                 except OverflowError:
                     return False
@@ -156,17 +156,17 @@ cdef class Layout:
                 if part.kind == FIXED_PART:
                     if <size_t>size != part.size:
                         return False
-                    memcpy(out.at + begin + part.place, text, size)
+                    memcpy(out.ptr + begin + part.place, text, size)
                     continue
                 if part.kind == SHORT_TEXT_PART:
-                    room_in(out, 1)[0] = <char>size
+                    reserve(out, 1)[0] = <char>size
                     out.size += 1
                 add(out, text, size)
-            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.at + begin, &self.parts[part.place], size):
+            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.ptr + begin, &self.parts[part.place], size):
                 return False
         return True
 
-    cdef bint write_all(self, tuple entries, Output* out) except -1:
+    cdef bint write_all(self, tuple entries, OutputBuffer* out) except -1:
         for entry in entries:
             if type(entry) is not self.make or not self.write(entry, out):
                 return False
@@ -196,7 +196,7 @@ cdef class Layout:
         """Decode the message at the cursor and advance it. Return None if the bytes are invalid or incomplete."""
         cdef const uint8_t* fixed = data + cursor[0]
         cdef list fields = [], entries
-        cdef LayoutPart* part
+        cdef LayoutField* part
         cdef uint64_t size
         cdef int at
         if end - cursor[0] < self.fixed_bytes:
@@ -297,7 +297,7 @@ cdef class Layout:
         return at
 
 
-cdef inline bint put_part(char* fixed, LayoutPart* part, uint64_t number) noexcept nogil:
+cdef inline bint put_part(char* fixed, LayoutField* part, uint64_t number) noexcept nogil:
     """Write a number into a fixed-size field. Return False if it does not fit."""
     cdef size_t at
     for at in range(part.size):
@@ -306,7 +306,7 @@ cdef inline bint put_part(char* fixed, LayoutPart* part, uint64_t number) noexce
     return not number
 
 
-cdef inline uint64_t number_of_part(const uint8_t* fixed, LayoutPart* part) noexcept nogil:
+cdef inline uint64_t number_of_part(const uint8_t* fixed, LayoutField* part) noexcept nogil:
     cdef uint64_t number = 0
     cdef size_t at
     for at in range(part.size):

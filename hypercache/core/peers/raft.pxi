@@ -10,17 +10,17 @@ cdef Py_ssize_t PROMISES_MAX_COUNT = PENDING_ANSWERS_MAX_COUNT
 cdef class Promise:
     """A deferred response. It is fired like a Deferred and sent with the connection's next `flush`."""
 
-    cdef PeerLine line
+    cdef PeerConnection conn
     cdef uint8_t type
     cdef uint32_t exchange
     cdef int64_t since_ns
 
     def callback(self, answer):
         """Send the response. Later calls are ignored."""
-        cdef PeerLine line = self.line
+        cdef PeerConnection line = self.conn
         if line is None:
             return
-        self.line = None
+        self.conn = None
         line.answering.later -= 1
         (<Durations?>line.meter(self.type).handling).note((monotonic_ns() - self.since_ns) / 1e9, 1)
         if not line.put(answer, IS_NUMBERED | IS_REPLY, self.exchange):
@@ -35,11 +35,11 @@ cdef inline bint is_raft_request(uint8_t type) noexcept:
     return type == APPEND_ENTRIES or type == PROPOSE or type == READ_INDEX
 
 
-cdef inline bint is_raft_answer(uint8_t type) noexcept:
+cdef inline bint is_raft_response(uint8_t type) noexcept:
     return type == APPEND_RESPONSE or type == PROPOSE_RESPONSE or type == READ_INDEX_RESPONSE
 
 
-cdef object message_in(PeerLine line, Frame* frame):
+cdef object message_in(PeerConnection line, Frame* frame):
     """Decode a frame's message, or return None if it is invalid."""
     cdef size_t at = 0
     layout = line.layouts.get(frame.type)
@@ -48,7 +48,7 @@ cdef object message_in(PeerLine line, Frame* frame):
     return (<Layout?>layout).read(frame.body, &at, frame.size)
 
 
-cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
+cdef bint handle_raft_request(PeerConnection line, Frame* frame) except -1:
     """Pass a request to its handler with a promise for the response (`hypercache.raft_driver.links.RaftHandler.take`)."""
     cdef Promise promise
     handler = line.handler_for(frame.type)
@@ -59,9 +59,9 @@ cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
     if message is None:
         return False
     promise = Promise()
-    promise.line, promise.type, promise.exchange, promise.since_ns = line, frame.type, frame.exchange, monotonic_ns()
+    promise.conn, promise.type, promise.exchange, promise.since_ns = line, frame.type, frame.exchange, monotonic_ns()
     line.answering.later += 1
-    line.calm = False
+    line.fast_path_only = False
     try:
         answer = handler.take(line.peer, message, promise)
     except Exception:
@@ -72,12 +72,12 @@ cdef bint take_raft_request(PeerLine line, Frame* frame) except -1:
     return True
 
 
-cdef bint take_raft_answer(PeerLine line, Frame* frame) except -1:
+cdef bint handle_raft_response(PeerConnection line, Frame* frame) except -1:
     """Pass a response to the sink of its request."""
     message = message_in(line, frame) if frame.flags == IS_NUMBERED | IS_REPLY else None
     sink = None if message is None else line.sink_of(frame.exchange, frame.type, line.now)
     if sink is None:
         return False
-    line.calm = False
-    line.tell(sink, frame.exchange, message)
+    line.fast_path_only = False
+    line.deliver(sink, frame.exchange, message)
     return True

@@ -13,7 +13,7 @@ from hypercache.limits import LARGE_REPLY_BYTES
 
 cdef enum:
     # Buffer space for the data that arrives with the end of a frame.
-    BESIDE_BYTES = 1 << 16
+    READ_SLACK_BYTES = 1 << 16
 
 cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES
 
@@ -32,7 +32,7 @@ cdef struct Frame:
 
 
 @cython.final
-cdef class PeerLine(Sender):
+cdef class PeerConnection(Sender):
     """Receives frames from a member, or SETs from a base peer.
 
     Args:
@@ -49,23 +49,23 @@ cdef class PeerLine(Sender):
     cdef Table table
     cdef bytes store
     # The executor of the last commands and the target of the last records; None if Python must look them up.
-    cdef Desk desk
-    cdef Target target
+    cdef CommandExecutor desk
+    cdef ApplyTarget target
     # The event loop that read the current input; None if Python read it.
-    cdef Door door
+    cdef EventLoop loop
     # Maximum accepted payload size by type.
     cdef uint32_t[256] longest
     # Time of the read: Unix milliseconds, and reactor time.
     cdef int64_t now_ms
     cdef double now
     # Whether no frame has gone to Python: in this read, and since the link last enabled the fast path.
-    cdef bint calm, is_heard
+    cdef bint fast_path_only, fast_path_enabled
     # The start of an incomplete frame, and the frame's total size.
-    cdef char* held
-    cdef size_t held_size, held_room, needed
+    cdef char* buffered
+    cdef size_t buffered_size, buffer_capacity, needed
     # Handled messages not yet in the metrics: their type, their number, and when the first was started.
-    cdef uint8_t taken_type
-    cdef int taken_count
+    cdef uint8_t handled_type
+    cdef int handled_count
     cdef int64_t since_ns
 
     def __cinit__(self, link):
@@ -78,7 +78,7 @@ cdef class PeerLine(Sender):
             self.longest[type] = min(<uint64_t>most, <uint64_t>0xFFFFFFFF)
 
     def __dealloc__(self):
-        free(self.held)
+        free(self.buffered)
 
     def feed(self, bytes data not None, int64_t now_ms):
         """Process received data.
@@ -96,32 +96,32 @@ cdef class PeerLine(Sender):
             self.receive(data, verified, now_ms)
         if at < size:
             self.peer.dataReceived(PyBytes_FromStringAndSize(data + at, size - at))
-            self.calm = False
+            self.fast_path_only = False
         return 0
 
     cdef bint hears(self) except -1:
         """Record that data was received. Return whether the fast path may handle its frames."""
         self.now = self.peer.last_heard = self.seconds()
-        if self.is_heard and self.peer.member and self.peer.usable and not self.peer.ended:
+        if self.fast_path_enabled and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
         hears = self.link.hears()
-        self.is_heard = hears and self.version == EXTENDED
+        self.fast_path_enabled = hears and self.version == EXTENDED
         return hears
 
-    cdef int leave(self, const char* data, size_t size) except -1:
+    cdef int pass_to_python(self, const char* data, size_t size) except -1:
         """Pass data to Python."""
-        self.calm = self.is_heard = False
+        self.fast_path_only = self.fast_path_enabled = False
         self.peer.receive(PyBytes_FromStringAndSize(data, size))
         return 0
 
     cdef int receive(self, const char* data, size_t size, int64_t now_ms) except -1:
         cdef size_t used
-        cdef bint was_held = self.held_size > 0
+        cdef bint was_held = self.buffered_size > 0
         self.now_ms = now_ms
-        self.calm = True
+        self.fast_path_only = True
         if was_held:
-            self.hold(data, size)
-            data, size = self.held, self.held_size
+            self.append_to_buffer(data, size)
+            data, size = self.buffered, self.buffered_size
         hears = self.hears()
         if not hears and not was_held:
             # Give Python only what completes its current frame, first the header and then the rest: reads seldom end at a frame
@@ -130,83 +130,83 @@ cdef class PeerLine(Sender):
                 used = self.link.lacking()
                 if not 0 < used < size:
                     break
-                self.leave(data, used)
+                self.pass_to_python(data, used)
                 data, size = data + used, size - used
                 hears = self.hears()
         if not hears:
-            self.held_size = self.needed = 0
-            return self.leave(data, size)
+            self.buffered_size = self.needed = 0
+            return self.pass_to_python(data, size)
         if size < self.needed:
-            self.peer.note_unfinished(self.held_size, self.needed, progress=False)
+            self.peer.note_unfinished(self.buffered_size, self.needed, progress=False)
             return 0
         self.needed = 0
         used = self.run(data, size)
         if was_held:
-            self.held_size = size - used
-            memmove(self.held, self.held + used, self.held_size)
-            if not self.held_size:
-                free(self.held)
-                self.held = NULL
-                self.held_room = 0
+            self.buffered_size = size - used
+            memmove(self.buffered, self.buffered + used, self.buffered_size)
+            if not self.buffered_size:
+                free(self.buffered)
+                self.buffered = NULL
+                self.buffer_capacity = 0
         elif used < size:
-            self.hold(data + used, size - used)
-        if was_held or self.held_size:
-            self.peer.note_unfinished(self.held_size, self.needed, progress=True)
+            self.append_to_buffer(data + used, size - used)
+        if was_held or self.buffered_size:
+            self.peer.note_unfinished(self.buffered_size, self.needed, progress=True)
         return 0
 
-    cdef int hold(self, const char* data, size_t size) except -1:
+    cdef int append_to_buffer(self, const char* data, size_t size) except -1:
         """Buffer part of an incomplete frame."""
         cdef size_t room
         cdef char* held
-        if self.held_size + size > self.held_room:
+        if self.buffered_size + size > self.buffer_capacity:
             # Grow with the data received rather than trust the announced size.
-            room = max(self.held_size + size, min(self.needed + BESIDE_BYTES, 2 * self.held_room))
-            held = <char*>realloc(self.held, room)
+            room = max(self.buffered_size + size, min(self.needed + READ_SLACK_BYTES, 2 * self.buffer_capacity))
+            held = <char*>realloc(self.buffered, room)
             if held == NULL:
                 raise MemoryError
-            self.held, self.held_room = held, room
-        memcpy(self.held + self.held_size, data, size)
-        self.held_size += size
+            self.buffered, self.buffer_capacity = held, room
+        memcpy(self.buffered + self.buffered_size, data, size)
+        self.buffered_size += size
         return 0
 
     cdef size_t run(self, const char* data, size_t size) except? 0xFFFFFFFF:
         """Process all complete frames. Return the offset of the first incomplete one."""
         cdef Frame frame
         cdef size_t at = 0, begin
-        cdef int status = WHOLE
+        cdef int status = PARSE_COMPLETE
         self.since_ns = monotonic_ns()
         while at < size:
             begin = at
             if at and self.table is None and self.peer.ended:
-                self.count_taken()
+                self.count_handled()
                 return size
             status = self.read(data + at, size - at, &frame)
-            if status == WHOLE and frame.type != self.taken_type:
-                self.count_taken()
-                self.taken_type = frame.type
-            if status == WHOLE and self.is_taken(frame.type) and self.take(&frame):
-                self.taken_count += 1
+            if status == PARSE_COMPLETE and frame.type != self.handled_type:
+                self.count_handled()
+                self.handled_type = frame.type
+            if status == PARSE_COMPLETE and self.has_fast_path(frame.type) and self.handle(&frame):
+                self.handled_count += 1
                 at += frame.length
                 continue
-            if status == MORE and self.is_taken(frame.type):
+            if status == PARSE_INCOMPLETE and self.has_fast_path(frame.type):
                 self.needed = frame.length
                 break
             # Pass consecutive frames to Python in one call.
-            while status == WHOLE:
+            while status == PARSE_COMPLETE:
                 at += frame.length
                 if at == size:
                     break
                 status = self.read(data + at, size - at, &frame)
-                if status != ODD and self.is_taken(frame.type):
+                if status != PARSE_UNUSUAL and self.has_fast_path(frame.type):
                     break
-            if status == ODD or (status == MORE and not self.is_taken(frame.type)):
+            if status == PARSE_UNUSUAL or (status == PARSE_INCOMPLETE and not self.has_fast_path(frame.type)):
                 at = size
             self.settle()
-            self.leave(data + begin, at - begin)
+            self.pass_to_python(data + begin, at - begin)
             self.since_ns = monotonic_ns()
             if at < size and not self.hears():
                 # The fast path is now off, so Python gets the rest.
-                self.leave(data + at, size - at)
+                self.pass_to_python(data + at, size - at)
                 return size
         self.settle()
         return at
@@ -216,19 +216,19 @@ cdef class PeerLine(Sender):
         cdef const uint8_t* at = <const uint8_t*>data
         cdef size_t length, head
         if size < FRAME_HEAD_BYTES or hc_u32(at) != MAGIC or at[4] != self.version:
-            return ODD
+            return PARSE_UNUSUAL
         frame.type = at[5]
         length = hc_u32(at + 6)
         if not length or length > self.longest[frame.type]:
-            return ODD
+            return PARSE_UNUSUAL
         frame.length = FRAME_HEAD_BYTES + length
         if size < frame.length:
-            return MORE
-        if not self.is_taken(frame.type):
+            return PARSE_INCOMPLETE
+        if not self.has_fast_path(frame.type):
             # Python checks the rest.
-            return WHOLE
+            return PARSE_COMPLETE
         if crc32_of(at + FRAME_HEAD_BYTES, length) != hc_u32(at + 10):
-            return ODD
+            return PARSE_UNUSUAL
         at += FRAME_HEAD_BYTES
         head = self.version == EXTENDED
         frame.flags = at[0] if head else 0
@@ -236,40 +236,40 @@ cdef class PeerLine(Sender):
         frame.hlc = frame.origin = 0
         if frame.flags & IS_NUMBERED:
             if length < head + 4:
-                return ODD
+                return PARSE_UNUSUAL
             frame.exchange = hc_u32(at + head)
             head += 4
         if frame.flags & IS_STAMPED:
             if length < head + 16:
-                return ODD
+                return PARSE_UNUSUAL
             frame.hlc, frame.origin = hc_u64(at + head), hc_u64(at + head + 8)
             head += 16
         frame.body = at + head
         frame.size = length - head
-        return WHOLE
+        return PARSE_COMPLETE
 
-    cdef inline bint is_taken(self, uint8_t type) noexcept:
+    cdef inline bint has_fast_path(self, uint8_t type) noexcept:
         if self.version == BASE:
             return type == REPLICATE_DATA
-        return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_answer(type)
+        return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
 
-    cdef bint take(self, Frame* frame) except -1:
+    cdef bint handle(self, Frame* frame) except -1:
         """Handle a message. Return False, with nothing done, to fall back to Python."""
         if self.version == BASE:
-            return take_base_set(self, frame)
+            return handle_base_set(self, frame)
         if frame.flags & ~(IS_NUMBERED | IS_REPLY | IS_STAMPED):
             return False
         if frame.type == COMMAND:
-            return take_command(self, frame)
+            return handle_command(self, frame)
         if frame.type == COMMAND_REPLY:
-            return take_command_reply(self, frame)
+            return handle_command_reply(self, frame)
         if frame.type == REPLICATE_DATA:
-            return take_replicate_data(self, frame)
+            return handle_replicate_data(self, frame)
         if frame.type == RECORDS_TAKEN:
-            return take_records_taken(self, frame)
-        return take_raft_request(self, frame) if is_raft_request(frame.type) else take_raft_answer(self, frame)
+            return handle_batched_ack(self, frame)
+        return handle_raft_request(self, frame) if is_raft_request(frame.type) else handle_raft_response(self, frame)
 
-    cdef int tell(self, sink, uint32_t number, answer) except -1:
+    cdef int deliver(self, sink, uint32_t number, answer) except -1:
         """Pass a response to its sink."""
         try:
             sink(number, answer)
@@ -281,10 +281,10 @@ cdef class PeerLine(Sender):
         """Schedule replication and notification of a table's changes, if it has any."""
         if not (table.dirty or table.received or table.lapsed):
             return 0
-        if self.door is not None:
-            return self.door.note_change(table, self.link)
+        if self.loop is not None:
+            return self.loop.note_change(table, self.link)
         # The responses are sent together with the resulting messages.
-        self.calm = False
+        self.fast_path_only = False
         self.link.changed()
         return 0
 
@@ -293,22 +293,22 @@ cdef class PeerLine(Sender):
         if self.table is not None:
             table, self.table = self.table, None
             self.note_change(table)
-        self.send(self.calm)
-        return self.count_taken()
+        self.send(self.fast_path_only)
+        return self.count_handled()
 
-    cdef int count_taken(self) except -1:
+    cdef int count_handled(self) except -1:
         cdef int64_t now
-        if not self.taken_count:
+        if not self.handled_count:
             return 0
         now = monotonic_ns()
-        meter = self.meter(self.taken_type)
-        meter.received += self.taken_count
-        if not is_raft_request(self.taken_type):
+        meter = self.meter(self.handled_type)
+        meter.received += self.handled_count
+        if not is_raft_request(self.handled_type):
             # Raft requests are timed until their response.
-            (<Durations?>meter.handling).note(<double>(now - self.since_ns) / self.taken_count / 1e9, self.taken_count)
+            (<Durations?>meter.handling).note(<double>(now - self.since_ns) / self.handled_count / 1e9, self.handled_count)
         if self.version == BASE:
-            self.meter(REPLICATE_RESPONSE).sent += self.taken_count
-        self.taken_count, self.since_ns = 0, now
+            self.meter(REPLICATE_RESPONSE).sent += self.handled_count
+        self.handled_count, self.since_ns = 0, now
         return 0
 
 
@@ -317,7 +317,7 @@ cdef inline bint is_named(bytes name, const uint8_t* at, size_t size) noexcept:
 
 
 @cython.final
-cdef class Desk:
+cdef class CommandExecutor:
     """Cached executor for a link's commands, reused while messages have the same store and RESP version."""
 
     cdef object desk, room, departures
@@ -325,7 +325,7 @@ cdef class Desk:
     cdef bytes store
     cdef uint8_t resp
 
-    cdef bint serves(self, PeerLine line, const uint8_t* head) except -1:
+    cdef bint serves(self, PeerConnection line, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
         if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not self.engine.table.direct:
             return False
@@ -334,9 +334,9 @@ cdef class Desk:
         return not (self.room.is_in_use or self.departures.waiting_bytes) and line.outgoing.writable
 
 
-cdef Desk desk_for(PeerLine line, const uint8_t* head):
+cdef CommandExecutor desk_for(PeerConnection line, const uint8_t* head):
     """Return the executor for a message's commands, or None to fall back to Python."""
-    cdef Desk desk = line.desk
+    cdef CommandExecutor desk = line.desk
     line.desk = None
     if desk is not None:
         if desk.serves(line, head):
@@ -346,19 +346,19 @@ cdef Desk desk_for(PeerLine line, const uint8_t* head):
     found = handler.desk_for(line.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
     if found is None:
         return None
-    desk = Desk()
+    desk = CommandExecutor()
     desk.desk, desk.engine, desk.store, desk.resp = found, found.engine, store, head[1]
     desk.room, desk.departures = handler.room, line.peer.departures
-    desk.engine.look_again()
+    desk.engine.refresh_cached_state()
     return desk
 
 
-cdef bint take_command(PeerLine line, Frame* frame) except -1:
+cdef bint handle_command(PeerConnection line, Frame* frame) except -1:
     """Run forwarded commands and respond with their replies (`hypercache.routing.command_handler`)."""
     cdef const uint8_t* at = frame.body
-    cdef Desk desk
+    cdef CommandExecutor desk
     cdef Engine engine
-    cdef Output out
+    cdef OutputBuffer out
     cdef size_t head
     # The header is the store name's length, the RESP version and flags.
     if frame.flags != IS_NUMBERED or frame.size < 3 or at[2]:
@@ -368,25 +368,25 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
     if desk is None:
         return False
     engine = desk.engine
-    out = engine.core.take_output()
+    out = engine.core.acquire_buffer()
     try:
-        engine.run_through(<const char*>at + head, frame.size - head, line.now_ms, &out)
-        if line.door is not None:
-            line.door.mind_calls(engine.core)
-        if engine.long_texts is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.carried[COMMAND_REPLY]:
+        engine.run_and_flush(<const char*>at + head, frame.size - head, line.now_ms, &out)
+        if line.loop is not None:
+            line.loop.check_python_calls(engine.core)
+        if engine.large_strings is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.max_payload[COMMAND_REPLY]:
             line.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
-            add(&line.out, out.at, out.size)
+            add(&line.out, out.ptr, out.size)
             line.end()
-            if out.size > LARGE_REPLIES_BYTES or engine.closing or engine.held_size or engine.arriving is not None:
+            if out.size > LARGE_REPLIES_BYTES or engine.closing or engine.buffered_size or engine.arriving is not None:
                 desk.desk.served(out.size)
             else:
                 line.desk = desk
             line.note_change(engine.table)
         else:
             # The response may be ready at once and must follow the earlier ones.
-            line.calm = False
+            line.fast_path_only = False
             line.send(False)
-            pieces = engine.pieces_of(&out) if engine.long_texts is not None else [PyBytes_FromStringAndSize(out.at, out.size)]
+            pieces = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
             line.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
             desk.desk.handler.changed()
     except Exception:
@@ -394,16 +394,16 @@ cdef bint take_command(PeerLine line, Frame* frame) except -1:
         line.send(False)
         line.link.answer(None, COMMAND, frame.exchange)
     finally:
-        engine.long_texts = None
-        engine.core.give_back(&out)
+        engine.large_strings = None
+        engine.core.release_buffer(&out)
     return True
 
 
-cdef bint take_command_reply(PeerLine line, Frame* frame) except -1:
+cdef bint handle_command_reply(PeerConnection line, Frame* frame) except -1:
     """Pass forwarded replies to the sink of their request."""
     sink = line.sink_of(frame.exchange, COMMAND_REPLY, line.now) if frame.flags == IS_NUMBERED | IS_REPLY else None
     if sink is None:
         return False
     replies = PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)
-    line.tell(sink, frame.exchange, replies if type(sink) is Bundle else line.reply(replies))
+    line.deliver(sink, frame.exchange, replies if type(sink) is NodeBatch else line.reply(replies))
     return True

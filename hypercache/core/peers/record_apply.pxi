@@ -2,10 +2,10 @@
 
 cdef enum:
     # Lookups are batched by this many, so that their cache misses overlap.
-    SOUGHT_COUNT = 32
+    LOOKUP_BATCH_COUNT = 32
 
-cdef struct Sought:
-    const uint8_t* at  # the encoded record
+cdef struct Lookup:
+    const uint8_t* ptr  # the encoded record
     uint32_t slot
     uint64_t hashed
 
@@ -24,37 +24,37 @@ def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint o
         -1 if all records were handled. Otherwise the index of the first record that Python must handle.
     """
     cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(data)
-    return take_run(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
+    return apply_batch(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
-cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
+cdef int64_t apply_batch(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
     """Apply the records of a SlotRecords payload given as a pointer range."""
     cdef uint32_t count, place
     cdef size_t key_bytes, value_bytes
     cdef uint64_t clock
-    cdef Sought[SOUGHT_COUNT] sought
-    cdef Sought* each
-    cdef Filling filling
+    cdef Lookup[LOOKUP_BATCH_COUNT] sought
+    cdef Lookup* each
+    cdef RecordApplier filling
     cdef Table table
     cdef int taken, operation
-    if type(store.table) is not Table or not are_whole(at, end):
+    if type(store.table) is not Table or not is_complete_batch(at, end):
         return 0
     count = hc_u32(at + 1)
-    at += RUN_HEAD_BYTES + at[0]
-    filling = Filling(store)
+    at += BATCH_HEAD_BYTES + at[0]
+    filling = RecordApplier(store)
     table = filling.table
     for place in range(count):
-        if place % SOUGHT_COUNT == 0:
-            at = seek_records(table, at, sought, min(count - place, <uint32_t>SOUGHT_COUNT))
-        each = &sought[place % SOUGHT_COUNT]
-        key_bytes, value_bytes = hc_u32(each.at), hc_u32(each.at + 4)
-        clock = hc_u64(each.at + 9)
-        if each.at[8] == RECORD_KIND:
+        if place % LOOKUP_BATCH_COUNT == 0:
+            at = prefetch_records(table, at, sought, min(count - place, <uint32_t>LOOKUP_BATCH_COUNT))
+        each = &sought[place % LOOKUP_BATCH_COUNT]
+        key_bytes, value_bytes = hc_u32(each.ptr), hc_u32(each.ptr + 4)
+        clock = hc_u64(each.ptr + 9)
+        if each.ptr[8] == RECORD_KIND:
             operation = SET_RECORD
-        elif each.at[8] == TYPED_KIND:
+        elif each.ptr[8] == TYPED_KIND:
             operation = SET_TYPED_RECORD
             clock &= ~TYPED_CLOCK
-        elif each.at[8] == TOMBSTONE_KIND:
+        elif each.ptr[8] == TOMBSTONE_KIND:
             operation = DELETE_RECORD
         else:
             return place
@@ -62,21 +62,21 @@ cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t late
             return place
         if operation != DELETE_RECORD and has_room is not None and not has_room(store):
             return place
-        taken = filling.take_at(
+        taken = filling.apply_hashed(
             operation,
-            <const char*>each.at + ENTRY_HEAD_BYTES,
+            <const char*>each.ptr + ENTRY_HEAD_BYTES,
             key_bytes,
             value_bytes,
-            <int64_t>hc_u64(each.at + 25),
+            <int64_t>hc_u64(each.ptr + 25),
             clock,
-            hc_u64(each.at + 17),
+            hc_u64(each.ptr + 17),
             each.slot,
             each.hashed,
         )
-        if not taken or (only_later and taken != TAKEN):
+        if not taken or (only_later and taken != APPLIED):
             return place
-        if taken == TAKEN and (table.received is not None or table.dirty):
-            key = PyBytes_FromStringAndSize(<const char*>each.at + ENTRY_HEAD_BYTES, key_bytes)
+        if taken == APPLIED and (table.received is not None or table.dirty):
+            key = PyBytes_FromStringAndSize(<const char*>each.ptr + ENTRY_HEAD_BYTES, key_bytes)
             if table.received is not None:
                 table.received[key] = 0
             if table.dirty and table.dirty.get(key):
@@ -87,19 +87,19 @@ cdef int64_t take_run(store, const uint8_t* at, const uint8_t* end, int64_t late
 
 def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
     """Run consecutive SETs without options, as `hypercache.store.Store.put` does. Return the index of the first other command."""
-    cdef Sought[SOUGHT_COUNT] sought
-    cdef Argument[SOUGHT_COUNT] keys, values
-    cdef int count = SOUGHT_COUNT, place
-    while count == SOUGHT_COUNT:
+    cdef Lookup[LOOKUP_BATCH_COUNT] sought
+    cdef Argument[LOOKUP_BATCH_COUNT] keys, values
+    cdef int count = LOOKUP_BATCH_COUNT, place
+    while count == LOOKUP_BATCH_COUNT:
         count = 0
-        while count < SOUGHT_COUNT and at + count < len(requests) and is_plain_set(requests[at + count], &keys[count], &values[count]):
-            sought[count].slot, sought[count].hashed = slot_of(keys[count].at, keys[count].size), hash_of(keys[count].at, keys[count].size)
-            fetch_slot(&table.root, sought[count].slot)
+        while count < LOOKUP_BATCH_COUNT and at + count < len(requests) and is_plain_set(requests[at + count], &keys[count], &values[count]):
+            sought[count].slot, sought[count].hashed = slot_of(keys[count].ptr, keys[count].size), hash_of(keys[count].ptr, keys[count].size)
+            prefetch_slot(&table.root, sought[count].slot)
             count += 1
         for place in range(count):
-            fetch_place(&table.root, sought[place].slot, sought[place].hashed)
+            prefetch_bucket(&table.root, sought[place].slot, sought[place].hashed)
         for place in range(count):
-            fetch_record(&table.root, sought[place].slot, sought[place].hashed)
+            prefetch_record(&table.root, sought[place].slot, sought[place].hashed)
         for place in range(count):
             table.set(&keys[place], &values[place], 0, sought[place].slot, sought[place].hashed, 0)
         at += count
@@ -112,39 +112,39 @@ cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
     if request is None or len(request) != 3:
         return False
     name, key_text, value_text = request
-    if (name != b"SET" and name != b"set") or len(key_text) > LONG_VALUE_BYTES or len(value_text) > LONG_VALUE_BYTES:
+    if (name != b"SET" and name != b"set") or len(key_text) > INLINE_MAX_BYTES or len(value_text) > INLINE_MAX_BYTES:
         return False
     key[0] = Argument(PyBytes_AS_STRING(key_text), PyBytes_GET_SIZE(key_text))
     value[0] = Argument(PyBytes_AS_STRING(value_text), PyBytes_GET_SIZE(value_text))
     return True
 
 
-cdef const uint8_t* seek_records(Table table, const uint8_t* at, Sought* sought, uint32_t count) noexcept:
+cdef const uint8_t* prefetch_records(Table table, const uint8_t* at, Lookup* sought, uint32_t count) noexcept:
     """Prefetch for the next `count` records. Return a pointer past them."""
     cdef uint32_t place
     cdef size_t size
     for place in range(count):
         size = hc_u32(at)
-        sought[place].at = at
+        sought[place].ptr = at
         sought[place].slot = slot_of(<const char*>at + ENTRY_HEAD_BYTES, size)
         sought[place].hashed = hash_of(<const char*>at + ENTRY_HEAD_BYTES, size)
         at += ENTRY_HEAD_BYTES + size + hc_u32(at + 4)
-        fetch_slot(&table.root, sought[place].slot)
+        prefetch_slot(&table.root, sought[place].slot)
     for place in range(count):
-        fetch_place(&table.root, sought[place].slot, sought[place].hashed)
+        prefetch_bucket(&table.root, sought[place].slot, sought[place].hashed)
     for place in range(count):
-        fetch_record(&table.root, sought[place].slot, sought[place].hashed)
+        prefetch_record(&table.root, sought[place].slot, sought[place].hashed)
     return at
 
 
-cdef bint are_whole(const uint8_t* at, const uint8_t* end) noexcept nogil:
+cdef bint is_complete_batch(const uint8_t* at, const uint8_t* end) noexcept nogil:
     """Return whether a payload contains all the records that it announces."""
     cdef uint32_t left
     cdef size_t size
-    if end - at < RUN_HEAD_BYTES or end - at < RUN_HEAD_BYTES + at[0]:
+    if end - at < BATCH_HEAD_BYTES or end - at < BATCH_HEAD_BYTES + at[0]:
         return False
     left = hc_u32(at + 1)
-    at += RUN_HEAD_BYTES + at[0]
+    at += BATCH_HEAD_BYTES + at[0]
     while left:
         if end - at < ENTRY_HEAD_BYTES:
             return False

@@ -8,7 +8,7 @@ cdef enum:
     # Lengths of key and value, kind, stamp, deadline.
     ENTRY_HEAD_BYTES = 33
     # Length of the store's name, count.
-    RUN_HEAD_BYTES = 5
+    BATCH_HEAD_BYTES = 5
     RECORD_KIND = 0
     TOMBSTONE_KIND = 1
     EVICTED_KIND = 3
@@ -17,11 +17,11 @@ cdef enum:
 cdef uint64_t TYPED_CLOCK = <uint64_t>1 << 63
 
 
-cdef inline int add_told(Output* out, Record* record, uint64_t own) except -1:
+cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) except -1:
     """Append a record with an inline value."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record)
     cdef bint typed = record.value_size & PACKED != 0
-    cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
+    cdef uint8_t* at = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
     hc_put32(at, <uint32_t>key_bytes)
     hc_put32(at + 4, <uint32_t>value_bytes)
     at[8] = TYPED_KIND if typed else RECORD_KIND
@@ -29,27 +29,27 @@ cdef inline int add_told(Output* out, Record* record, uint64_t own) except -1:
     hc_put64(at + 17, origin_of(record, own))
     hc_put64(at + 25, <uint64_t>deadline_of(record))
     # Key and value are contiguous.
-    memcpy(at + ENTRY_HEAD_BYTES, key_at(record), key_bytes + value_bytes)
+    memcpy(at + ENTRY_HEAD_BYTES, key_ptr(record), key_bytes + value_bytes)
     out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
     return 0
 
 
-cdef int begin_told(Output* out, bytes store) except -1:
+cdef int begin_batch_header(OutputBuffer* out, bytes store) except -1:
     """Reserve the batch header and write the store's name into it."""
     cdef size_t size = PyBytes_GET_SIZE(store)
     if size > 255:
         raise OverflowError("the store name is too long")
-    room_in(out, RUN_HEAD_BYTES + size)
-    out.at[0] = <char>size
-    memcpy(out.at + RUN_HEAD_BYTES, PyBytes_AS_STRING(store), size)
-    out.size = RUN_HEAD_BYTES + size
+    reserve(out, BATCH_HEAD_BYTES + size)
+    out.ptr[0] = <char>size
+    memcpy(out.ptr + BATCH_HEAD_BYTES, PyBytes_AS_STRING(store), size)
+    out.size = BATCH_HEAD_BYTES + size
     return 0
 
 
-cdef int add_deleted(Output* out, bytes key, stamp, bint evicted) except -1:
+cdef int add_deleted(OutputBuffer* out, bytes key, stamp, bint evicted) except -1:
     """Append a deletion."""
     cdef size_t key_bytes = PyBytes_GET_SIZE(key)
-    cdef uint8_t* at = <uint8_t*>room_in(out, ENTRY_HEAD_BYTES + key_bytes)
+    cdef uint8_t* at = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes)
     hc_put32(at, <uint32_t>key_bytes)
     hc_put32(at + 4, 0)
     at[8] = EVICTED_KIND if evicted else TOMBSTONE_KIND
@@ -61,42 +61,42 @@ cdef int add_deleted(Output* out, bytes key, stamp, bint evicted) except -1:
     return 0
 
 
-cdef struct Run:
+cdef struct RecordBatch:
     # A message being built. Deletions come first, because they free memory on a full replica.
-    Output head, gone, records
+    OutputBuffer head, deletions, records
     uint32_t count
-    Py_ssize_t most  # stop at this many bytes
+    Py_ssize_t maximum  # stop at this many bytes
 
 
-cdef int begin_run(Run* run, str name, Py_ssize_t most) except -1:
-    memset(run, 0, sizeof(Run))
-    run.most = most
-    return begin_told(&run.head, name.encode())
+cdef int begin_batch(RecordBatch* run, str name, Py_ssize_t most) except -1:
+    memset(run, 0, sizeof(RecordBatch))
+    run.maximum = most
+    return begin_batch_header(&run.head, name.encode())
 
 
-cdef inline bint is_run_full(Run* run) noexcept:
-    return <Py_ssize_t>(run.head.size + run.gone.size + run.records.size) >= run.most
+cdef inline bint is_batch_full(RecordBatch* run) noexcept:
+    return <Py_ssize_t>(run.head.size + run.deletions.size + run.records.size) >= run.maximum
 
 
-cdef bytes whole_run(Run* run):
-    cdef bytes told = PyBytes_FromStringAndSize(NULL, run.head.size + run.gone.size + run.records.size)
+cdef bytes batch_bytes(RecordBatch* run):
+    cdef bytes told = PyBytes_FromStringAndSize(NULL, run.head.size + run.deletions.size + run.records.size)
     cdef char* at = PyBytes_AS_STRING(told)
-    hc_put32(<uint8_t*>run.head.at + 1, run.count)
-    memcpy(at, run.head.at, run.head.size)
-    if run.gone.size:
-        memcpy(at + run.head.size, run.gone.at, run.gone.size)
+    hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
+    memcpy(at, run.head.ptr, run.head.size)
+    if run.deletions.size:
+        memcpy(at + run.head.size, run.deletions.ptr, run.deletions.size)
     if run.records.size:
-        memcpy(at + run.head.size + run.gone.size, run.records.at, run.records.size)
+        memcpy(at + run.head.size + run.deletions.size, run.records.ptr, run.records.size)
     return told
 
 
-cdef void end_run(Run* run) noexcept:
-    free(run.head.at)
-    free(run.gone.at)
-    free(run.records.at)
+cdef void free_batch(RecordBatch* run) noexcept:
+    free(run.head.ptr)
+    free(run.deletions.ptr)
+    free(run.records.ptr)
 
 
-cdef bint tell_one(Run* run, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
+cdef bint encode_key(RecordBatch* run, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
     """Append a key's record or deletion. Return False if the key needs its own message."""
     cdef Record* record = table.find(key)
     if record != NULL and table.has_expired(record):
@@ -105,43 +105,43 @@ cdef bint tell_one(Run* run, store, Table table, bytes key, change, size_t longe
     if record == NULL:
         stamp, evicted = deletion_of(store, key, change)
         if stamp:
-            add_deleted(&run.gone, key, stamp, evicted)
+            add_deleted(&run.deletions, key, stamp, evicted)
             run.count += 1
         return True
     if record.value_size == OBJECT or value_size(record) >= longest:
         return False
-    add_told(&run.records, record, table.own)
+    encode_record(&run.records, record, table.own)
     run.count += 1
     return True
 
 
 def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
     """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.tell_keys`)."""
-    cdef Run run
+    cdef RecordBatch run
     cdef Table table = store.table
     cdef bytes key
     cdef list alone = [], told = []
     cdef Py_ssize_t first = at
     try:
-        begin_run(&run, store.name, most)
-        while at < len(keys) and not is_run_full(&run):
+        begin_batch(&run, store.name, most)
+        while at < len(keys) and not is_batch_full(&run):
             key = keys[at]
             at += 1
-            if not tell_one(&run, store, table, key, change, longest, deletion_of):
+            if not encode_key(&run, store, table, key, change, longest, deletion_of):
                 alone.append(key)
         if run.count:
             told = keys[first:at]
             if alone:
                 left = set(alone)
                 told = [each for each in told if each not in left]
-        return whole_run(&run), told, alone, at
+        return batch_bytes(&run), told, alone, at
     finally:
-        end_run(&run)
+        free_batch(&run)
 
 
 def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
     """Encode one message for the next changed keys (`hypercache.changes.record_batches.tell_records`)."""
-    cdef Run run
+    cdef RecordBatch run
     cdef Table table = store.table
     cdef str name = store.name
     cdef bytes key
@@ -149,8 +149,8 @@ def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size
     cdef object change, last = None
     cdef bint whole = False
     try:
-        begin_run(&run, name, most)
-        while at < len(keys) and not is_run_full(&run):
+        begin_batch(&run, name, most)
+        while at < len(keys) and not is_batch_full(&run):
             each = keys[at]
             at += 1
             key, change = each
@@ -160,11 +160,11 @@ def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size
             if (
                 whole
                 and not (acknowledged and (name, key) in acknowledged)
-                and tell_one(&run, store, table, key, change, longest, deletion_of)
+                and encode_key(&run, store, table, key, change, longest, deletion_of)
             ):
                 told.append(each)
             else:
                 alone.append(each)
-        return whole_run(&run), told if run.count else [], alone, at
+        return batch_bytes(&run), told if run.count else [], alone, at
     finally:
-        end_run(&run)
+        free_batch(&run)

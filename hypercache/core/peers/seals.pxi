@@ -25,17 +25,17 @@ cdef void write_seal(uint8_t* at, uint32_t covered, const char* signature) noexc
     hc_put32(at + 10, hc_crc32(at + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
 
 
-cdef bint put_seal(sealer, Output* out) except -1:
+cdef bint put_seal(sealer, OutputBuffer* out) except -1:
     """Prepend a seal to the buffered frames. Return False if they are too large for one seal."""
     cdef uint64_t sequence = sealer.sequence
     cdef bytes signature
     if out.size > <size_t>sealer.most:
         return False
-    room_in(out, SEAL_BYTES)
+    reserve(out, SEAL_BYTES)
     sealer.sequence = sequence + 1
-    signature = sealer.sign(nonce_of(sequence), b"", PyMemoryView_FromMemory(out.at, out.size, PyBUF_READ))
-    memmove(out.at + SEAL_BYTES, out.at, out.size)
-    write_seal(<uint8_t*>out.at, <uint32_t>out.size, PyBytes_AS_STRING(signature))
+    signature = sealer.sign(nonce_of(sequence), b"", PyMemoryView_FromMemory(out.ptr, out.size, PyBUF_READ))
+    memmove(out.ptr + SEAL_BYTES, out.ptr, out.size)
+    write_seal(<uint8_t*>out.ptr, <uint32_t>out.size, PyBytes_AS_STRING(signature))
     out.size += SEAL_BYTES
     return True
 

@@ -41,15 +41,15 @@ cdef class Sender:
     cdef list queued
     cdef dict awaited
     # Maximum payload size that the peer accepts, by type.
-    cdef uint32_t[256] carried
+    cdef uint32_t[256] max_payload
     # The socket while the event loop reads it, which guarantees that it belongs to this link; otherwise -1.
     cdef int fd
     # Frames waiting to be sent, and the end of the last complete one.
-    cdef Output out
-    cdef size_t whole
+    cdef OutputBuffer out
+    cdef size_t complete_size
     # Numbers of applied requests that are not yet acked, and when the first arrived. The ack goes out with the next write.
-    cdef Output unanswered
-    cdef double unanswered_since
+    cdef OutputBuffer unacked
+    cdef double unacked_since
     # Whether Python will send the ack if nothing else is written.
     cdef public bint is_watched
 
@@ -63,11 +63,11 @@ cdef class Sender:
         self.meters = [None] * 256
         self.fd = -1
         for type in range(256):
-            self.carried[type] = min(<uint64_t>self.peer.longest[type], <uint64_t>0xFFFFFFFF)
+            self.max_payload[type] = min(<uint64_t>self.peer.longest[type], <uint64_t>0xFFFFFFFF)
 
     def __dealloc__(self):
-        free(self.out.at)
-        free(self.unanswered.at)
+        free(self.out.ptr)
+        free(self.unacked.ptr)
 
     # Python interface
 
@@ -90,11 +90,11 @@ cdef class Sender:
 
     def answer_taken(self, double age=0.0):
         """Send the pending acks if the oldest is at least ``age`` seconds old. Return whether any remain."""
-        if not self.unanswered.size or self.peer.ended:
+        if not self.unacked.size or self.peer.ended:
             return False
-        if age and self.seconds() < self.unanswered_since + age:
+        if age and self.seconds() < self.unacked_since + age:
             return True
-        self.add_taken()
+        self.add_acks()
         self.send(not self.outgoing.batching)
         return False
 
@@ -108,8 +108,8 @@ cdef class Sender:
     cdef int begin(self, uint8_t type, uint8_t flags, uint32_t exchange) except -1:
         """Start a frame; the caller appends its message to `out`. A frame that is not ended is discarded."""
         cdef uint8_t* at
-        self.out.size = self.whole
-        at = <uint8_t*>room_in(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES)
+        self.out.size = self.complete_size
+        at = <uint8_t*>reserve(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES)
         hc_put32(at, MAGIC)
         at[4], at[5], at[FRAME_HEAD_BYTES] = EXTENDED, type, flags
         hc_put32(at + FRAME_HEAD_BYTES + 1, exchange)
@@ -118,9 +118,9 @@ cdef class Sender:
 
     cdef bint end(self) except -1:
         """Finish and count the current frame. Return False if it is too large for the peer."""
-        cdef uint8_t* at = <uint8_t*>self.out.at + self.whole
-        cdef size_t size = self.out.size - self.whole - FRAME_HEAD_BYTES
-        if size > self.carried[at[5]]:
+        cdef uint8_t* at = <uint8_t*>self.out.ptr + self.complete_size
+        cdef size_t size = self.out.size - self.complete_size - FRAME_HEAD_BYTES
+        if size > self.max_payload[at[5]]:
             return False
         hc_put32(at + 6, <uint32_t>size)
         hc_put32(at + 10, <uint32_t>crc32_of(at + FRAME_HEAD_BYTES, size))
@@ -128,7 +128,7 @@ cdef class Sender:
 
     cdef bint keep(self, uint8_t type) except -1:
         """Commit the bytes appended to `out` as a complete frame."""
-        self.whole = self.out.size
+        self.complete_size = self.out.size
         self.meter(type).sent += 1
         return True
 
@@ -142,10 +142,10 @@ cdef class Sender:
         self.send(True)
         return False
 
-    cdef int add_taken(self) except -1:
+    cdef int add_acks(self) except -1:
         self.begin(RECORDS_TAKEN, 0, 0)
-        add(&self.out, self.unanswered.at, self.unanswered.size)
-        self.unanswered.size = 0
+        add(&self.out, self.unacked.ptr, self.unacked.size)
+        self.unacked.size = 0
         return self.end()
 
     # Requests
@@ -153,12 +153,12 @@ cdef class Sender:
     cdef uint32_t next_number(self) except? 0:
         """Return a new request number, or 0 if Python must report an error or wrap the numbers around."""
         number = self.numbers.next
-        if <uint64_t>number > 0xFFFFFFFF or number in self.awaited or not self.may_ask():
+        if <uint64_t>number > 0xFFFFFFFF or number in self.awaited or not self.can_request():
             return 0
         self.numbers.next = <uint64_t>number + 1
         return number
 
-    cdef bint may_ask(self) except -1:
+    cdef bint can_request(self) except -1:
         return len(self.awaited) < AWAITED_MAX_COUNT and self.peer.usable
 
     cdef int expect(self, uint32_t number, uint8_t type, uint8_t answer_type, sink, double timeout) except -1:
@@ -190,19 +190,19 @@ cdef class Sender:
         """Write the frames now, or with the other output of this reactor iteration."""
         cdef size_t size
         cdef ssize_t sent
-        if not self.whole:
+        if not self.complete_size:
             return 0
-        if self.unanswered.size:
-            self.add_taken()
-        size, self.whole = self.whole, 0
+        if self.unacked.size:
+            self.add_acks()
+        size, self.complete_size = self.complete_size, 0
         self.out.size = size
         if not (at_once and self.fd >= 0 and self.is_clear() and self.is_drained() and self.seal()):
-            self.outgoing.put_made(PyBytes_FromStringAndSize(self.out.at, size), at_once=at_once)
+            self.outgoing.put_made(PyBytes_FromStringAndSize(self.out.ptr, size), at_once=at_once)
             return 0
-        sent = max(<ssize_t>0, send(self.fd, self.out.at, self.out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        sent = max(<ssize_t>0, send(self.fd, self.out.ptr, self.out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
         if <size_t>sent < self.out.size:
             # The transport gets the same error, or buffers the rest.
-            self.transport.write(PyBytes_FromStringAndSize(self.out.at + sent, self.out.size - sent))
+            self.transport.write(PyBytes_FromStringAndSize(self.out.ptr + sent, self.out.size - sent))
         return 0
 
     cdef bint is_drained(self) except -1:

@@ -33,7 +33,7 @@ cdef int evict(Table table) except -1:
     cdef int at, place, count, chosen = 0
     if table.dirty is not None and not table.alone:
         wanted = 1
-    count = weigh_next(table, found, samples * wanted)
+    count = next_sample(table, found, samples * wanted)
     # A separate loop: no branch depends on a record, so the cache misses overlap.
     for at in range(count):
         found[at].score = score_of(table, record_in(found[at].entry))
@@ -49,37 +49,37 @@ cdef int evict(Table table) except -1:
             place -= 1
         worst[place] = each[0]
     for at in range(chosen):
-        remove_found(table, &worst[at])
-    fetch_next_sample(table, count)
+        evict_victim(table, &worst[at])
+    prefetch_next_sample(table, count)
     return chosen
 
 
-cdef void fetch_next_sample(Table table, int count) noexcept:
+cdef void prefetch_next_sample(Table table, int count) noexcept:
     """Prefetch about `count` records for the next sample, as long as they are in small slots of the same group."""
     cdef Node* group
     cdef Node* leaf
     cdef uint64_t* entries
     cdef uint32_t at
     cdef int which
-    if table.hand.length != SLOT_DEPTH or table.root.at == NULL or table.policy & VOLATILE:
+    if table.hand.length != SLOT_DEPTH or table.root.ptr == NULL or table.policy & VOLATILE:
         return
-    group = below(&table.root, table.hand.digits[0])
-    if group.at == NULL:
+    group = child_at(&table.root, table.hand.digits[0])
+    if group.ptr == NULL:
         return
     for which in range(table.hand.digits[1], fanout(1)):
-        leaf = below(group, which)
+        leaf = child_at(group, which)
         if count <= 0 or leaf.size > SAMPLED_MAX_COUNT // 2:
             return
-        entries = <uint64_t*>leaf.at
+        entries = <uint64_t*>leaf.ptr
         for at in range(leaf.size):
             # Branchless, as in `next_sample`: an empty bucket prefetches the leaf again.
-            fetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
+            prefetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
         count -= leaf.count
-        if which + 2 * AHEAD_COUNT < fanout(1):
-            fetch((leaf + 2 * AHEAD_COUNT).at)
+        if which + 2 * PREFETCH_DISTANCE < fanout(1):
+            prefetch((leaf + 2 * PREFETCH_DISTANCE).ptr)
 
 
-cdef int weigh_next(Table table, Victim* found, int count) except -1:
+cdef int next_sample(Table table, Victim* found, int count) except -1:
     """Collect up to `count` candidates, continuing from the clock hand. Return their number.
 
     Hashing already randomizes the order of keys, so a sequential scan is a random sample. It also visits each record once per cycle
@@ -91,8 +91,8 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
     cdef int have = 0
     cdef bint around = False, expiring = table.policy & VOLATILE != 0
     cdef object owned = table.owned
-    if table.old:
-        sift_some(table, SIFTED_COUNT)
+    if table.flushed:
+        restore_some(table, RESTORE_STEP_COUNT)
     while have < count:
         leaf = seek(&table.root, 0, &table.hand, table.hand.length, expiring)
         if leaf == NULL:
@@ -100,13 +100,13 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
                 break
             around = True
             table.hand.length = 0
-            table.hand_place = 0
+            table.hand_bucket = 0
             continue
-        if table.hand.digits[table.hand.length - 1] + AHEAD_COUNT < fanout(table.hand.length - 1):
-            fetch((leaf + AHEAD_COUNT).at)
+        if table.hand.digits[table.hand.length - 1] + PREFETCH_DISTANCE < fanout(table.hand.length - 1):
+            prefetch((leaf + PREFETCH_DISTANCE).ptr)
         slot = table.hand.digits[0] << 7 | table.hand.digits[1]
-        entries = <uint64_t*>leaf.at
-        at = table.hand_place if owned is None or owned[slot] else leaf.size
+        entries = <uint64_t*>leaf.ptr
+        at = table.hand_bucket if owned is None or owned[slot] else leaf.size
         while at < leaf.size and have < count and not (expiring or around):
             # Branchless: occupancy is random, and a misprediction costs as much as scanning 10 buckets.
             found[have].entry, found[have].slot = entries[at], slot
@@ -119,10 +119,10 @@ cdef int weigh_next(Table table, Victim* found, int count) except -1:
                 found[have].entry, found[have].slot = entries[at], slot
                 have += 1
             at += 1
-        table.hand_place = at
+        table.hand_bucket = at
         if at >= leaf.size:
-            table.hand_place = 0
-            if not step_over(&table.hand):
+            table.hand_bucket = 0
+            if not advance_cursor(&table.hand):
                 if around:
                     break
                 around = True
@@ -140,10 +140,10 @@ cdef inline uint64_t score_of(Table table, Record* record) noexcept:
         return <uint64_t>(USES_MAX - table.uses(record)) << 32 | table.idle(record)
     if policy == TTL_FIRST:
         return <uint64_t>(NEVER - deadline_of(record))
-    return table.chance()
+    return table.next_random()
 
 
-cdef int remove_found(Table table, Victim* found) except -1:
+cdef int evict_victim(Table table, Victim* found) except -1:
     """Remove an expired or evicted record, and record the deletion for replication and client invalidation."""
     cdef Record* record = record_in(found.entry)
     cdef bint expired = table.has_expired(record)
@@ -153,10 +153,10 @@ cdef int remove_found(Table table, Victim* found) except -1:
     if expired and table.lapsed is not None:
         table.lapsed[key_of(record)] = 0
     if table.dirty is None:
-        return take_found(table, found)
+        return unlink_victim(table, found)
     key = key_of(record)
     stamp = stamp_from(record.clock, origin_of(record, table.own)) if expired else table.next_stamp()
-    take_found(table, found)
+    unlink_victim(table, found)
     if not expired:
         table.dirty[key] = 0
     if not table.alone:
@@ -167,47 +167,47 @@ cdef int remove_found(Table table, Victim* found) except -1:
     return 0
 
 
-cdef int take_found(Table table, Victim* found) except -1:
+cdef int unlink_victim(Table table, Victim* found) except -1:
     """Remove a record without a key lookup."""
     cdef Path path
-    cdef Node* group = below(&table.root, found.slot >> 7)
-    cdef Node* leaf = below(group, found.slot & 127)
+    cdef Node* group = child_at(&table.root, found.slot >> 7)
+    cdef Node* leaf = child_at(group, found.slot & 127)
     cdef Record* record = record_in(found.entry)
     cdef uint32_t at
     if leaf.size == FORK or table.reader != NULL:
-        table.remove(key_at(record), key_size(record), found.slot, hash_of(key_at(record), key_size(record)))
+        table.remove(key_ptr(record), key_size(record), found.slot, hash_of(key_ptr(record), key_size(record)))
         return 0
     path.nodes[0], path.nodes[1], path.nodes[2] = &table.root, group, leaf
     path.last = SLOT_DEPTH
-    at = home_of(found.entry, leaf.size)
-    while (<uint64_t*>leaf.at)[at] != found.entry:
+    at = home_bucket(found.entry, leaf.size)
+    while (<uint64_t*>leaf.ptr)[at] != found.entry:
         at += 1
         if at == leaf.size:
             at = 0
-    table.take_out(&path, at, False)
+    table.remove_at(&path, at, False)
     return 0
 
 
-cdef int draw(Table table, Record** found, int count, bint expiring, owned) except -1:
+cdef int sample_records(Table table, Record** found, int count, bint expiring, owned) except -1:
     """Collect up to `count` records from a random position. Return their number."""
-    cdef Position position
+    cdef IndexCursor position
     cdef Node* leaf
     cdef Node* node
     cdef uint64_t left
     cdef int have = 0, tries = 0, first, which, depth
     cdef bint around = False
-    if table.old:
-        sift_some(table, SIFTED_COUNT)
+    if table.flushed:
+        restore_some(table, RESTORE_STEP_COUNT)
     while True:
         left = table.root.expiring if expiring else table.root.count
         if not left or count <= 0:
             return 0
-        left = table.chance() % left
+        left = table.next_random() % left
         node = &table.root
         depth = 0
         while depth < SLOT_DEPTH or node.size == FORK:
             for which in range(fanout(depth)):
-                leaf = below(node, which)
+                leaf = child_at(node, which)
                 if left < (leaf.expiring if expiring else leaf.count):
                     break
                 left -= leaf.expiring if expiring else leaf.count
@@ -224,13 +224,13 @@ cdef int draw(Table table, Record** found, int count, bint expiring, owned) exce
         which = position.digits[0] << 7 | position.digits[1]
         if around and which > first:
             return have
-        if position.digits[position.length - 1] + AHEAD_COUNT < fanout(position.length - 1):
-            fetch((leaf + AHEAD_COUNT).at)
+        if position.digits[position.length - 1] + PREFETCH_DISTANCE < fanout(position.length - 1):
+            prefetch((leaf + PREFETCH_DISTANCE).ptr)
         if owned is None or owned[which]:
-            have = pick(table, leaf, found, have, count, expiring, around)
+            have = sample_leaf(table, leaf, found, have, count, expiring, around)
             if have >= count:
                 return have
-        leaf = seek(&table.root, 0, &position, position.length, False) if step_over(&position) else NULL
+        leaf = seek(&table.root, 0, &position, position.length, False) if advance_cursor(&position) else NULL
         if leaf == NULL:
             if around:
                 return have
@@ -239,10 +239,10 @@ cdef int draw(Table table, Record** found, int count, bint expiring, owned) exce
             leaf = seek(&table.root, 0, &position, 0, False)
 
 
-cdef int pick(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
+cdef int sample_leaf(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
     """Add records of a leaf to `found`, starting at a random bucket, until it has `count`. Return the new total."""
-    cdef uint64_t* entries = <uint64_t*>leaf.at
-    cdef uint32_t at = <uint32_t>(table.chance() % leaf.size), step
+    cdef uint64_t* entries = <uint64_t*>leaf.ptr
+    cdef uint32_t at = <uint32_t>(table.next_random() % leaf.size), step
     # A scan that wraps around visits a leaf twice, so skip duplicates.
     cdef int before = have if around else 0, known
     cdef Record* record
@@ -254,7 +254,7 @@ cdef int pick(Table table, Node* leaf, Record** found, int have, int count, bint
                     if found[known] == record:
                         break
                 else:
-                    fetch(record)
+                    prefetch(record)
                     found[have] = record
                     have += 1
                     if have == count:

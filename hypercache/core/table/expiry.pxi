@@ -7,40 +7,40 @@ cdef class Expiry:
 
     cdef Table table
     cdef int limit, left, seen, removed
-    cdef list gone
+    cdef list removed_keys
 
     def __cinit__(self, Table table, int limit, bint named):
         self.table = table
         self.limit = self.left = limit
-        self.gone = [] if named else None
+        self.removed_keys = [] if named else None
 
-    cdef void look(self, Node* node, int depth, uint32_t slot, Py_ssize_t* used):
+    cdef void expire_below(self, Node* node, int depth, uint32_t slot, Py_ssize_t* used):
         """Remove the expired records below a node and update its earliest deadline."""
         cdef int which, before = self.removed
         cdef int64_t due = NEVER
         if depth >= SLOT_DEPTH and node.size != FORK:
-            self.look_at_leaf(node, slot, used)
+            self.expire_leaf(node, slot, used)
         else:
             for which in range(fanout(depth)):
-                if self.left > 0 and below(node, which).due <= self.table.now:
-                    self.look(below(node, which), depth + 1, slot | which if depth == 1 else slot, used)
-                due = min(due, below(node, which).due)
+                if self.left > 0 and child_at(node, which).due <= self.table.now:
+                    self.expire_below(child_at(node, which), depth + 1, slot | which if depth == 1 else slot, used)
+                due = min(due, child_at(node, which).due)
             node.count -= self.removed - before
             node.expiring -= self.removed - before
             node.due = due
-            if not node.count and node.at != NULL:
-                used[0] -= cost_of(fanout(depth) * sizeof(Node))
-                free(node.at)
-                node.at = NULL
+            if not node.count and node.ptr != NULL:
+                used[0] -= allocation_size(fanout(depth) * sizeof(Node))
+                free(node.ptr)
+                node.ptr = NULL
                 node.size = 0
                 node.due = NEVER
         if depth == SLOT_DEPTH and self.removed > before:
             self.table.changes += 1
             node.version = self.table.changes
 
-    cdef void look_at_leaf(self, Node* leaf, uint32_t slot, Py_ssize_t* used):
+    cdef void expire_leaf(self, Node* leaf, uint32_t slot, Py_ssize_t* used):
         cdef Table table = self.table
-        cdef uint64_t* entries = <uint64_t*>leaf.at
+        cdef uint64_t* entries = <uint64_t*>leaf.ptr
         cdef Record* record
         cdef uint32_t at = 0
         cdef int64_t deadline, due = NEVER
@@ -50,9 +50,9 @@ cdef class Expiry:
                 at += 1
                 continue
             record = record_in(entries[at])
-            if at + AHEAD_COUNT < leaf.size and entries[at + AHEAD_COUNT]:
-                fetch(record_in(entries[at + AHEAD_COUNT]))
-                fetch(<char*>record_in(entries[at + AHEAD_COUNT]) + 64)
+            if at + PREFETCH_DISTANCE < leaf.size and entries[at + PREFETCH_DISTANCE]:
+                prefetch(record_in(entries[at + PREFETCH_DISTANCE]))
+                prefetch(<char*>record_in(entries[at + PREFETCH_DISTANCE]) + 64)
             self.seen += 1
             deadline = deadline_of(record)
             if not deadline or deadline > table.now:
@@ -63,18 +63,18 @@ cdef class Expiry:
             if self.left <= 0:
                 due = leaf.due
                 break
-            if self.gone is not None:
-                self.gone.append((key_of(record), stamp_from(record.clock, origin_of(record, table.own))))
+            if self.removed_keys is not None:
+                self.removed_keys.append((key_of(record), stamp_from(record.clock, origin_of(record, table.own))))
             if table.reader != NULL:
-                needed = not (<Frozen>table.reader).passed(slot, hash_of(key_at(record), key_size(record)))
+                needed = not (<Snapshot>table.reader).passed(slot, hash_of(key_ptr(record), key_size(record)))
             # Removal may shift another entry into this bucket, so do not advance.
             remove_entry(entries, leaf.size, at)
             leaf.count -= 1
             leaf.expiring -= 1
             self.removed += 1
             self.left -= 1
-            used[0] -= weight_of(record)
-            table.let_record_go(record, needed)
+            used[0] -= record_memory(record)
+            table.retire_record(record, needed)
         leaf.due = due
         if not leaf.count:
             drop_leaf(leaf, used)

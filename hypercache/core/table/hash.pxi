@@ -121,7 +121,7 @@ cdef extern from *:
         return crc;
     }
     """
-    void fetch "__builtin_prefetch"(const void* at) nogil
+    void prefetch "__builtin_prefetch"(const void* at) nogil
     void hc_crc_make() nogil
     uint32_t hc_crc16(const uint8_t* data, size_t size) nogil
     uint64_t hc_read64(const uint8_t* data) nogil

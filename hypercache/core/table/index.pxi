@@ -26,7 +26,7 @@
 # The 16 hash bits determine the entry's home bucket. A lookup therefore usually reads one record, and moving entries reads none.
 
 cdef struct Node:
-    void* at           # the buckets of a leaf, or the children of an inner node
+    void* ptr           # the buckets of a leaf, or the children of an inner node
     int64_t due        # lower bound of the deadlines in this subtree
     uint32_t size      # bucket count of a leaf; FORK for an inner node
     uint32_t count     # records in this subtree
@@ -58,15 +58,15 @@ cdef inline int digit(uint32_t slot, uint64_t hashed, int depth) noexcept nogil:
     return <int>(hashed >> 8 * (depth - SLOT_DEPTH) & 255)
 
 
-cdef inline Node* below(Node* node, int which) noexcept nogil:
-    return &(<Node*>node.at)[which]
+cdef inline Node* child_at(Node* node, int which) noexcept nogil:
+    return &(<Node*>node.ptr)[which]
 
 
 cdef inline Record* record_in(uint64_t entry) noexcept nogil:
     return <Record*>(entry & ADDRESS)
 
 
-cdef inline uint32_t home_of(uint64_t entry, uint32_t size) noexcept nogil:
+cdef inline uint32_t home_bucket(uint64_t entry, uint32_t size) noexcept nogil:
     """Return an entry's home bucket."""
     return <uint32_t>((entry >> 48) * size >> 16)
 
@@ -75,23 +75,23 @@ cdef inline Node* leaf_of(Node* root, uint32_t slot, uint64_t hashed) noexcept n
     """Return the leaf that a key belongs to, or NULL if it does not exist."""
     cdef Node* node = root
     cdef int depth = SLOT_DEPTH
-    if node.at == NULL:
+    if node.ptr == NULL:
         return NULL
-    node = below(node, slot >> 7)
-    if node.at == NULL:
+    node = child_at(node, slot >> 7)
+    if node.ptr == NULL:
         return NULL
-    node = below(node, slot & 127)
+    node = child_at(node, slot & 127)
     while node.size == FORK:
-        node = below(node, digit(slot, hashed, depth))
+        node = child_at(node, digit(slot, hashed, depth))
         depth += 1
-    return node if node.at != NULL else NULL
+    return node if node.ptr != NULL else NULL
 
 
 cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, size_t size) noexcept nogil:
     """Return a pointer to a key's entry in its leaf, or NULL if the key is absent."""
-    cdef uint64_t* entries = <uint64_t*>leaf.at
+    cdef uint64_t* entries = <uint64_t*>leaf.ptr
     cdef uint32_t places = leaf.size
-    cdef uint32_t at = home_of(hashed, places)
+    cdef uint32_t at = home_bucket(hashed, places)
     cdef uint64_t entry
     cdef Record* record
     while True:
@@ -100,7 +100,7 @@ cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, siz
             return NULL
         if entry >> 48 == hashed >> 48:
             record = record_in(entry)
-            if key_size(record) == size and memcmp(key_at(record), key, size) == 0:
+            if key_size(record) == size and memcmp(key_ptr(record), key, size) == 0:
                 return &entries[at]
         at += 1
         if at == places:
@@ -109,8 +109,8 @@ cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, siz
 
 cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
     """Return the first entry whose hash bits match, without comparing keys, or 0."""
-    cdef uint64_t* entries = <uint64_t*>leaf.at
-    cdef uint32_t at = home_of(hashed, leaf.size)
+    cdef uint64_t* entries = <uint64_t*>leaf.ptr
+    cdef uint32_t at = home_bucket(hashed, leaf.size)
     while entries[at] and entries[at] >> 48 != hashed >> 48:
         at += 1
         if at == leaf.size:
@@ -122,28 +122,28 @@ cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
 # and relies on the previous prefetch. Callers interleave them with other work, because a CPU stalls or drops prefetches if dozens
 # are outstanding.
 
-cdef inline void fetch_slot(Node* root, uint32_t slot) noexcept nogil:
-    if root.at != NULL and below(root, slot >> 7).at != NULL:
-        fetch(below(below(root, slot >> 7), slot & 127))
+cdef inline void prefetch_slot(Node* root, uint32_t slot) noexcept nogil:
+    if root.ptr != NULL and child_at(root, slot >> 7).ptr != NULL:
+        prefetch(child_at(child_at(root, slot >> 7), slot & 127))
 
 
-cdef inline void fetch_place(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
+cdef inline void prefetch_bucket(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
     cdef Node* leaf = leaf_of(root, slot, hashed)
     if leaf != NULL:
-        fetch(<uint64_t*>leaf.at + home_of(hashed, leaf.size))
+        prefetch(<uint64_t*>leaf.ptr + home_bucket(hashed, leaf.size))
 
 
-cdef inline void fetch_record(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
+cdef inline void prefetch_record(Node* root, uint32_t slot, uint64_t hashed) noexcept nogil:
     cdef Node* leaf = leaf_of(root, slot, hashed)
     cdef char* record = NULL if leaf == NULL else <char*>record_in(likely_entry(leaf, hashed))
     if record != NULL:
-        fetch(record)
-        fetch(record + 64)
-        fetch(record + 111)
+        prefetch(record)
+        prefetch(record + 64)
+        prefetch(record + 111)
 
 
 cdef inline void add_entry(uint64_t* entries, uint32_t places, uint64_t entry) noexcept nogil:
-    cdef uint32_t at = home_of(entry, places)
+    cdef uint32_t at = home_bucket(entry, places)
     while entries[at]:
         at += 1
         if at == places:
@@ -160,7 +160,7 @@ cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept
             at = 0
         if not entries[at]:
             break
-        home = home_of(entries[at], places)
+        home = home_bucket(entries[at], places)
         # An entry stays if its home bucket is in the cyclic range (hole, entry].
         if (hole < home <= at) if hole <= at else (hole < home or home <= at):
             continue
@@ -171,7 +171,7 @@ cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept
 
 cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
     """Rehash a leaf into a new number of buckets. Return False if out of memory."""
-    cdef uint64_t* old = <uint64_t*>leaf.at
+    cdef uint64_t* old = <uint64_t*>leaf.ptr
     cdef uint64_t* entries = <uint64_t*>calloc(places, sizeof(uint64_t))
     cdef uint32_t at
     if entries == NULL:
@@ -179,11 +179,11 @@ cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
     for at in range(leaf.size):
         if old[at]:
             add_entry(entries, places, old[at])
-    used[0] += cost_of(places * sizeof(uint64_t))
+    used[0] += allocation_size(places * sizeof(uint64_t))
     if old != NULL:
-        used[0] -= cost_of(leaf.size * sizeof(uint64_t))
+        used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
         free(old)
-    leaf.at = entries
+    leaf.ptr = entries
     leaf.size = places
     return True
 
@@ -196,8 +196,8 @@ cdef bint fork(Node* node, int depth, Py_ssize_t* used) noexcept nogil:
         return False
     for which in range(fanout(depth)):
         nodes[which].due = NEVER
-    used[0] += cost_of(fanout(depth) * sizeof(Node))
-    node.at = nodes
+    used[0] += allocation_size(fanout(depth) * sizeof(Node))
+    node.ptr = nodes
     node.size = FORK
     return True
 
@@ -206,7 +206,7 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
     """Distribute a leaf's records over new children. If out of memory, return False and leave the leaf unchanged."""
     cdef Node parts
     cdef Node* part
-    cdef uint64_t* entries = <uint64_t*>leaf.at
+    cdef uint64_t* entries = <uint64_t*>leaf.ptr
     cdef uint32_t at
     cdef int which
     cdef Record* record
@@ -218,31 +218,31 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
         if not entries[at]:
             continue
         record = record_in(entries[at])
-        hashed = hash_of(key_at(record), key_size(record))
-        part = below(&parts, digit(0, hashed, depth))
-        if not has_place(part, used):
+        hashed = hash_of(key_ptr(record), key_size(record))
+        part = child_at(&parts, digit(0, hashed, depth))
+        if not reserve_bucket(part, used):
             for which in range(fanout(depth)):
-                drop_leaf(below(&parts, which), used)
-            used[0] -= cost_of(fanout(depth) * sizeof(Node))
-            free(parts.at)
+                drop_leaf(child_at(&parts, which), used)
+            used[0] -= allocation_size(fanout(depth) * sizeof(Node))
+            free(parts.ptr)
             return False
-        add_entry(<uint64_t*>part.at, part.size, entries[at])
+        add_entry(<uint64_t*>part.ptr, part.size, entries[at])
         part.count += 1
         deadline = deadline_of(record)
         if deadline:
             part.expiring += 1
             if deadline < part.due:
                 part.due = deadline
-    used[0] -= cost_of(leaf.size * sizeof(uint64_t))
+    used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
     free(entries)
-    leaf.at = parts.at
+    leaf.ptr = parts.ptr
     leaf.size = FORK
     return True
 
 
-cdef inline bint has_place(Node* leaf, Py_ssize_t* used) noexcept nogil:
+cdef inline bint reserve_bucket(Node* leaf, Py_ssize_t* used) noexcept nogil:
     """Grow a leaf if it needs space for one more entry. Return False if out of memory."""
-    if leaf.at == NULL:
+    if leaf.ptr == NULL:
         return resize(leaf, LEAF_MIN_SIZE, used)
     if (leaf.count + 1) * 5 > leaf.size * 4:
         return resize(leaf, leaf.size + (leaf.size >> 1), used)
@@ -251,19 +251,19 @@ cdef inline bint has_place(Node* leaf, Py_ssize_t* used) noexcept nogil:
 
 cdef inline void drop_leaf(Node* leaf, Py_ssize_t* used) noexcept nogil:
     """Free a leaf's buckets, but not its records."""
-    if leaf.at != NULL:
-        used[0] -= cost_of(leaf.size * sizeof(uint64_t))
-        free(leaf.at)
-        leaf.at = NULL
+    if leaf.ptr != NULL:
+        used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
+        free(leaf.ptr)
+        leaf.ptr = NULL
         leaf.size = 0
 
 
-cdef int64_t soonest_below(Node* node, int depth) noexcept nogil:
+cdef int64_t earliest_deadline(Node* node, int depth) noexcept nogil:
     cdef int64_t soonest = NEVER
     cdef int which
-    if node.at != NULL:
+    if node.ptr != NULL:
         for which in range(fanout(depth)):
-            soonest = min(soonest, below(node, which).due)
+            soonest = min(soonest, child_at(node, which).due)
     return soonest
 
 
@@ -280,18 +280,18 @@ cdef bint walk(Node* root, uint32_t slot, uint64_t hashed, bint create, Path* pa
     path.nodes[0] = root
     while depth < SLOT_DEPTH or node.size == FORK or (create and node.count >= LEAF_MAX_COUNT and depth < DEPTH_MAX):
         if depth < SLOT_DEPTH:
-            if node.at == NULL and not (create and fork(node, depth, used)):
+            if node.ptr == NULL and not (create and fork(node, depth, used)):
                 return False
         elif node.size != FORK and not split(node, depth, used):
             break
-        node = below(node, digit(slot, hashed, depth))
+        node = child_at(node, digit(slot, hashed, depth))
         depth += 1
         path.nodes[depth] = node
     path.last = depth
     return True
 
 
-cdef void tidy(Path* path, Py_ssize_t* used) noexcept nogil:
+cdef void shrink_path(Path* path, Py_ssize_t* used) noexcept nogil:
     """After a removal, free the empty nodes on a path and halve the leaf if it is under 25% full."""
     cdef Node* node = path.nodes[path.last]
     cdef int depth
@@ -301,21 +301,21 @@ cdef void tidy(Path* path, Py_ssize_t* used) noexcept nogil:
         node = path.nodes[depth]
         if node.count:
             return
-        if node.at != NULL:
-            used[0] -= cost_of(fanout(depth) * sizeof(Node) if node.size == FORK else node.size * sizeof(uint64_t))
-            free(node.at)
-            node.at = NULL
+        if node.ptr != NULL:
+            used[0] -= allocation_size(fanout(depth) * sizeof(Node) if node.size == FORK else node.size * sizeof(uint64_t))
+            free(node.ptr)
+            node.ptr = NULL
             node.size = 0
         node.due = NEVER
 
 
-cdef struct Position:
+cdef struct IndexCursor:
     # A cursor over the leaves: the child index at each depth. All leaves before it have been visited.
     int digits[DEPTH_MAX + 1]
     int length
 
 
-cdef Node* seek(Node* node, int depth, Position* position, int bound, bint expiring) noexcept nogil:
+cdef Node* seek(Node* node, int depth, IndexCursor* position, int bound, bint expiring) noexcept nogil:
     """Move a cursor to the first non-empty leaf at or after it. Return that leaf, or NULL.
 
     `bound` is the number of cursor digits that still apply; pass the cursor's length. With `expiring`, only records with a deadline
@@ -331,7 +331,7 @@ cdef Node* seek(Node* node, int depth, Position* position, int bound, bint expir
     which = position.digits[depth] if depth < bound else 0
     while which < fanout(depth):
         position.digits[depth] = which
-        found = seek(below(node, which), depth + 1, position, bound, expiring)
+        found = seek(child_at(node, which), depth + 1, position, bound, expiring)
         if found != NULL:
             return found
         bound = 0
@@ -339,7 +339,7 @@ cdef Node* seek(Node* node, int depth, Position* position, int bound, bint expir
     return NULL
 
 
-cdef bint step_over(Position* position) noexcept nogil:
+cdef bint advance_cursor(IndexCursor* position) noexcept nogil:
     """Move a cursor past its current leaf. Return False at the end of the tree."""
     while position.length:
         position.length -= 1
@@ -350,7 +350,7 @@ cdef bint step_over(Position* position) noexcept nogil:
     return False
 
 
-cdef bint is_above(Position* position, Position* other) noexcept nogil:
+cdef bint is_ancestor(IndexCursor* position, IndexCursor* other) noexcept nogil:
     """Return whether `position` is a proper ancestor of `other`."""
     cdef int depth
     if position.length >= other.length:
@@ -361,7 +361,7 @@ cdef bint is_above(Position* position, Position* other) noexcept nogil:
     return True
 
 
-cdef bint is_done(Position* position, uint32_t slot, uint64_t hashed) noexcept nogil:
+cdef bint is_before_cursor(IndexCursor* position, uint32_t slot, uint64_t hashed) noexcept nogil:
     """Return whether a key belongs to a leaf before the cursor."""
     cdef int depth, which
     for depth in range(position.length):

@@ -2,7 +2,7 @@
 
 
 @cython.final
-cdef class Tree:
+cdef class DetachedTree:
     """An index detached from its table, waiting to be read by a snapshot, filtered after a flush, or freed."""
 
     cdef Node root
@@ -11,84 +11,84 @@ cdef class Tree:
     # After a flush, records with a stamp at or below the floor are deleted. `restored` flags the slots whose survivors are back in
     # the table.
     cdef uint64_t floor_clock, floor_origin
-    cdef bytearray sifted
+    cdef bytearray restored
 
     def __cinit__(self):
         self.root.due = NEVER
 
     def __dealloc__(self):
         cdef Py_ssize_t used = 0
-        free_below(&self.root, 0, -1, &used, NOTHING_LEFT, None)
+        free_subtree(&self.root, 0, -1, &used, NO_MINIMUM, None)
 
 
 cdef void mark_slots(Node* root, bytearray flags, bytearray sifted):
     """Set the flag of each slot that has records, except slots already restored after a flush."""
     cdef Node* group
     cdef int which, slot
-    if root.at == NULL:
+    if root.ptr == NULL:
         return
     for which in range(128):
-        group = below(root, which)
+        group = child_at(root, which)
         if group.count:
             for slot in range(128):
-                if below(group, slot).count and (sifted is None or not sifted[which << 7 | slot]):
+                if child_at(group, slot).count and (sifted is None or not sifted[which << 7 | slot]):
                     flags[which << 7 | slot] = 1
 
 
-cdef Py_ssize_t NOTHING_LEFT = -0x7FFFFFFFFFFFFFFF
+cdef Py_ssize_t NO_MINIMUM = -0x7FFFFFFFFFFFFFFF
 
 
-cdef void free_below(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssize_t least, list bulky):
+cdef void free_subtree(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssize_t least, list bulky):
     """Free records and emptied nodes. Stop after `limit` records (negative: no limit) or when `used` falls below `minimum`."""
     cdef uint64_t* entries
     cdef uint32_t at, before
     cdef int which
-    if node.at == NULL:
+    if node.ptr == NULL:
         return
     if depth < SLOT_DEPTH or node.size == FORK:
         for which in range(fanout(depth)):
-            before = below(node, which).count
-            if before or below(node, which).at != NULL:
-                free_below(below(node, which), depth + 1, limit, used, least, bulky)
-                before -= below(node, which).count
+            before = child_at(node, which).count
+            if before or child_at(node, which).ptr != NULL:
+                free_subtree(child_at(node, which), depth + 1, limit, used, least, bulky)
+                before -= child_at(node, which).count
                 node.count -= before
                 if limit >= 0:
                     limit -= before
                     if (limit <= 0 or used[0] < least) and node.count:
                         return
-        used[0] -= cost_of(fanout(depth) * sizeof(Node))
+        used[0] -= allocation_size(fanout(depth) * sizeof(Node))
     else:
-        entries = <uint64_t*>node.at
+        entries = <uint64_t*>node.ptr
         for at in range(node.size):
             if entries[at]:
-                used[0] -= weight_of(record_in(entries[at]))
-                release(record_in(entries[at]), bulky)
+                used[0] -= record_memory(record_in(entries[at]))
+                free_record(record_in(entries[at]), bulky)
                 entries[at] = 0
                 node.count -= 1
                 limit -= 1
                 if (not limit or used[0] < least) and node.count:
                     return
-        used[0] -= cost_of(node.size * sizeof(uint64_t))
-    free(node.at)
-    node.at = NULL
+        used[0] -= allocation_size(node.size * sizeof(uint64_t))
+    free(node.ptr)
+    node.ptr = NULL
     node.size = 0
 
 
 @cython.final
-cdef class Records:
+cdef class RecordArray:
     """Array of the records below a node. Valid only until one of them changes."""
 
-    cdef Record** at
+    cdef Record** ptr
     cdef uint32_t count
 
     def __dealloc__(self):
-        free(self.at)
+        free(self.ptr)
 
     cdef int gather(self, Node* node) except -1:
         if node == NULL or not node.count:
             return 0
-        self.at = <Record**>malloc(node.count * sizeof(Record*))
-        if self.at == NULL:
+        self.ptr = <Record**>malloc(node.count * sizeof(Record*))
+        if self.ptr == NULL:
             raise MemoryError
         self.add(node, SLOT_DEPTH)
         return 0
@@ -96,14 +96,14 @@ cdef class Records:
     cdef void add(self, Node* node, int depth) noexcept:
         cdef uint32_t which
         cdef uint64_t* entries
-        if node.at == NULL:
+        if node.ptr == NULL:
             return
         if node.size == FORK:
             for which in range(<uint32_t>fanout(depth)):
-                self.add(below(node, which), depth + 1)
+                self.add(child_at(node, which), depth + 1)
             return
-        entries = <uint64_t*>node.at
+        entries = <uint64_t*>node.ptr
         for which in range(node.size):
             if entries[which]:
-                self.at[self.count] = record_in(entries[which])
+                self.ptr[self.count] = record_in(entries[which])
                 self.count += 1

@@ -84,11 +84,11 @@ cdef enum:
     # From this size on, the faster CRC is worth a call into Python.
     LONG_FRAME_BYTES = 2048
     # Results of `RecordApplier.apply`; 0 means that Python must handle the record.
-    TAKEN = 1
-    NOT_LATER = 2
+    APPLIED = 1
+    NOT_NEWER = 2
 
-cdef size_t LONGEST_WHOLE = PERSIST_PART_BYTES
-cdef int64_t LIFE_MAX_NS = 0x7FFFFFFFFFFFFFFF
+cdef size_t LOG_VALUE_MAX_BYTES = PERSIST_PART_BYTES
+cdef int64_t TTL_MAX_NS = 0x7FFFFFFFFFFFFFFF
 
 
 cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
@@ -101,33 +101,33 @@ cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
 
 # Writing
 
-cdef struct Frames:
+cdef struct FrameWriter:
     # Output buffer for the frames of one store.
-    Output out
+    OutputBuffer out
     const char* store
     uint8_t store_size
     uint32_t count   # records in the batch, including those of earlier calls
-    Py_ssize_t most  # stop at this many bytes
+    Py_ssize_t maximum  # stop at this many bytes
 
 
-cdef inline uint64_t life_ns(int64_t deadline, uint64_t clock) noexcept nogil:
+cdef inline uint64_t ttl_ns(int64_t deadline, uint64_t clock) noexcept nogil:
     """Convert a deadline to a frame's TTL field (`hypercache.changes.stamps.ttl_of`)."""
     cdef int64_t life = deadline - <int64_t>(clock >> 16)
     if not deadline:
         return 0
     if not life:
         return <uint64_t>-1
-    return <uint64_t>LIFE_MAX_NS if life > LIFE_MAX_NS // NS_PER_MS else <uint64_t>life * NS_PER_MS
+    return <uint64_t>TTL_MAX_NS if life > TTL_MAX_NS // NS_PER_MS else <uint64_t>life * NS_PER_MS
 
 
-cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
+cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
     """Append the frame of a record. Return False if Python must encode it."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record), size
     cdef uint8_t* at
-    if record.value_size == OBJECT or value_bytes > LONGEST_WHOLE:
+    if record.value_size == OBJECT or value_bytes > LOG_VALUE_MAX_BYTES:
         return False
     size = RECORD_HEAD_BYTES + frames.store_size + key_bytes + value_bytes
-    at = <uint8_t*>room_in(&frames.out, FRAME_HEAD_BYTES + size)
+    at = <uint8_t*>reserve(&frames.out, FRAME_HEAD_BYTES + size)
     hc_put32(at, MAGIC)
     at[4] = RECORD_FRAME >> 8
     at[5] = RECORD_FRAME & 255
@@ -142,29 +142,29 @@ cdef bint add_frame(Frames* frames, Record* record, uint64_t own) except -1:
     at[22] = frames.store_size
     hc_put32(at + 23, <uint32_t>key_bytes)
     hc_put32(at + 27, <uint32_t>value_bytes)
-    hc_put64(at + 31, life_ns(deadline_of(record), record.clock))
+    hc_put64(at + 31, ttl_ns(deadline_of(record), record.clock))
     memcpy(at + RECORD_HEAD_BYTES, frames.store, frames.store_size)
     # Key and value are contiguous.
-    memcpy(at + RECORD_HEAD_BYTES + frames.store_size, key_at(record), key_bytes + value_bytes)
+    memcpy(at + RECORD_HEAD_BYTES + frames.store_size, key_ptr(record), key_bytes + value_bytes)
     hc_put32(at - 4, <uint32_t>crc32_of(at, size))
     frames.count += 1
     return True
 
 
-cdef int begin_frames(Frames* frames, bytes store, uint32_t count, Py_ssize_t most) except -1:
+cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize_t most) except -1:
     if PyBytes_GET_SIZE(store) > 255:
         raise OverflowError("the store name is too long")
-    frames.out.at = NULL
-    frames.out.size = frames.out.room = 0
+    frames.out.ptr = NULL
+    frames.out.size = frames.out.capacity = 0
     frames.store = PyBytes_AS_STRING(store)
     frames.store_size = <uint8_t>PyBytes_GET_SIZE(store)
     frames.count = count
-    frames.most = most
+    frames.maximum = most
     return 0
 
 
-cdef inline bint is_full(Frames* frames) noexcept:
-    return <Py_ssize_t>frames.out.size >= frames.most
+cdef inline bint is_full(FrameWriter* frames) noexcept:
+    return <Py_ssize_t>frames.out.size >= frames.maximum
 
 
 def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize_t most, int limit):
@@ -181,15 +181,15 @@ def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize
         The frames, their number, and (key, value, deadline, stamp) of each record that Python must encode. At the end of the
         snapshot there are neither frames nor records.
     """
-    cdef Frames frames
-    if type(copy) is not Frozen:
+    cdef FrameWriter frames
+    if type(copy) is not Snapshot:
         return b"", 0, copy.take(limit)
     begin_frames(&frames, store, count, most)
     try:
-        rows = (<Frozen>copy).read(limit, &frames)
-        return PyBytes_FromStringAndSize(frames.out.at, frames.out.size), frames.count - count, rows
+        rows = (<Snapshot>copy).read(limit, &frames)
+        return PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size), frames.count - count, rows
     finally:
-        free(frames.out.at)
+        free(frames.out.ptr)
 
 
 def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t most, changes):
@@ -205,7 +205,7 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
     Returns:
         The frames, their number, and the first (key, change) that Python must encode, or None.
     """
-    cdef Frames frames
+    cdef FrameWriter frames
     cdef Record* record
     cdef bytes key
     cdef object change, last = None
@@ -225,9 +225,9 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
             if record == NULL or table.has_expired(record) or not add_frame(&frames, record, table.own):
                 break
             left = None
-        return PyBytes_FromStringAndSize(frames.out.at, frames.out.size), frames.count - count, left
+        return PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size), frames.count - count, left
     finally:
-        free(frames.out.at)
+        free(frames.out.ptr)
 
 
 # Reading
@@ -292,7 +292,7 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
     cdef const uint8_t* frame
     cdef const uint8_t* name = NULL
     cdef uint8_t name_size = 0
-    cdef Filling filling = None
+    cdef RecordApplier filling = None
     cdef size_t length, key_bytes, value_bytes
     cdef uint64_t clock, origin, life, clock_max = 0, origin_max = 0
     cdef int count = 0
@@ -314,11 +314,11 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
             break
         if name == NULL or name_size != frame[22] or memcmp(name, frame + RECORD_HEAD_BYTES, name_size):
             name, name_size = frame + RECORD_HEAD_BYTES, frame[22]
-            filling = filling_of(stores, <const char*>name, name_size)
+            filling = applier_for(stores, <const char*>name, name_size)
             if filling is None:
                 break
         clock, origin, life = hc_u64(frame + 5), hc_u64(frame + 13), hc_u64(frame + 31)
-        if not filling.take(
+        if not filling.apply(
             frame[21],
             <const char*>frame + RECORD_HEAD_BYTES + name_size,
             key_bytes,
@@ -335,37 +335,37 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
     return at, count, stamp_from(clock_max, origin_max)
 
 
-cdef Filling filling_of(dict stores, const char* name, size_t size):
+cdef RecordApplier applier_for(dict stores, const char* name, size_t size):
     """Return an applier for the named store, or None if Python must resolve the name."""
     try:
         store = stores.get(PyBytes_FromStringAndSize(name, size).decode())
     except UnicodeDecodeError:
         return None
-    return None if store is None or type(store.table) is not Table else Filling(store)
+    return None if store is None or type(store.table) is not Table else RecordApplier(store)
 
 
 @cython.final
-cdef class Filling:
+cdef class RecordApplier:
     """Applies records to a store without journaling them (`hypercache.store.replica.Replica.apply_put`, `apply_delete`)."""
 
     cdef Table table
-    cdef object buried
-    cdef bint buries
+    cdef object tombstones
+    cdef bint has_tombstones
     cdef uint64_t floor_clock, floor_origin
 
     def __cinit__(self, store):
         self.table = store.table
-        self.buried = self.table.deleted
-        self.buries = bool(self.buried.count or self.buried.floors)
+        self.tombstones = self.table.deleted
+        self.has_tombstones = bool(self.tombstones.count or self.tombstones.floors)
         self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
 
-    cdef int take(
+    cdef int apply(
         self, int operation, const char* key, size_t size, size_t value_bytes, int64_t deadline, uint64_t clock, uint64_t origin
     ) except -1:
         """Apply a put or a delete unless the stored version is at least as new. Return 0 if Python must handle it."""
-        return self.take_at(operation, key, size, value_bytes, deadline, clock, origin, slot_of(key, size), hash_of(key, size))
+        return self.apply_hashed(operation, key, size, value_bytes, deadline, clock, origin, slot_of(key, size), hash_of(key, size))
 
-    cdef int take_at(
+    cdef int apply_hashed(
         self,
         int operation,
         const char* key,
@@ -385,7 +385,7 @@ cdef class Filling:
         if operation == SET_RECORD or operation == SET_TYPED_RECORD:
             if operation == SET_TYPED_RECORD and not is_packed(key + size, value_bytes):
                 return 0
-            if value_bytes > LONG_VALUE_BYTES:
+            if value_bytes > INLINE_MAX_BYTES:
                 # Stored as a Python object.
                 return 0
             if deadline and deadline <= table.now:
@@ -393,28 +393,28 @@ cdef class Filling:
         elif operation != DELETE_RECORD:
             return 0
         if clock < self.floor_clock or (clock == self.floor_clock and origin <= self.floor_origin):
-            return NOT_LATER
+            return NOT_NEWER
         record = table.find_in(slot, hashed, key, size)
         if record != NULL:
             if clock < record.clock or (clock == record.clock and origin <= origin_of(record, table.own)):
-                return NOT_LATER
-        elif self.buries:
+                return NOT_NEWER
+        elif self.has_tombstones:
             stamp = stamp_from(clock, origin)
             name = PyBytes_FromStringAndSize(key, size)
-            if stamp <= self.buried.get(slot, name) or stamp <= self.buried.floors.get(slot, 0):
-                return NOT_LATER
+            if stamp <= self.tombstones.get(slot, name) or stamp <= self.tombstones.floors.get(slot, 0):
+                return NOT_NEWER
         if clock > table.clock:
             table.clock = clock
         if operation != DELETE_RECORD:
             table.write(key, size, key + size, value_bytes, PACKED if operation == SET_TYPED_RECORD else 0, deadline, clock, origin, slot, hashed)
-            if self.buries:
-                self.buried.discard(slot, PyBytes_FromStringAndSize(key, size))
-            return TAKEN
+            if self.has_tombstones:
+                self.tombstones.discard(slot, PyBytes_FromStringAndSize(key, size))
+            return APPLIED
         if record != NULL:
             table.remove(key, size, slot, hashed)
-        self.buried.bury(slot, PyBytes_FromStringAndSize(key, size), stamp_from(clock, origin))
-        self.buries = True
-        return TAKEN
+        self.tombstones.bury(slot, PyBytes_FromStringAndSize(key, size), stamp_from(clock, origin))
+        self.has_tombstones = True
+        return APPLIED
 
 
 cdef inline int64_t deadline_from(uint64_t life, uint64_t clock) noexcept nogil:

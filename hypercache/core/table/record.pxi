@@ -1,6 +1,6 @@
 # Record: one key with its value and metadata, in a single allocation.
 #
-# - Strings up to `LONG_VALUE_BYTES` and packed collections are stored inline. Any other value is an `ObjectRef`.
+# - Strings up to `INLINE_MAX_BYTES` and packed collections are stored inline. Any other value is an `ObjectRef`.
 # - The optional fields come last, so adding or removing them does not move the value.
 #
 #   0       8      12         16           20
@@ -23,14 +23,14 @@ cdef enum:
     KEY_MAX_BYTES = 0x1FFFFFFF
     EXPIRES = 0x20000000  # a deadline follows the value
     FOREIGN = 0x40000000  # another node made the stamp; its id follows
-    YOUNGER = 0x80000000  # written after the active snapshot started
+    AFTER_SNAPSHOT = 0x80000000  # written after the active snapshot started
     PACKED = 0x80000000   # in value_size: the value is a small collection in its wire encoding (`hypercache.values.Encoded`)
     OBJECT = 0xFFFFFFFF   # as value_size: the value is an `ObjectRef`
-    LONG_VALUE_BYTES = 256 * 1024  # longer strings are stored as objects, so they can be passed on without a copy
+    INLINE_MAX_BYTES = 256 * 1024  # longer strings are stored as objects, so they can be passed on without a copy
     BYTES_HEAD = 33  # overhead of a bytes object
-    BULKY_BYTES = 1 << 22  # freeing this much takes about 1 ms
-    BULKY_MAX_COUNT = 8  # if this many values await lazy freeing, a large string is freed at once
-    SHED_COUNT = 2000  # collection members freed per step
+    LAZY_FREE_BYTES = 1 << 22  # freeing this much takes about 1 ms
+    LAZY_FREE_MAX_COUNT = 8  # if this many values await lazy freeing, a large string is freed at once
+    LAZY_FREE_STEP_COUNT = 2000  # collection members freed per step
 
 cdef extern from *:
     """
@@ -143,22 +143,22 @@ cdef extern from *:
     PyObject* hc_resize(PyObject* text, Py_ssize_t size) noexcept
 
 
-cdef packed struct Held:
+cdef packed struct ObjectRef:
     # An owned reference to a Python object, and its memory use when it was stored. The object may have changed in place since.
     PyObject* value
     int64_t weight
 
 
-cdef inline Py_ssize_t cost_of(size_t size) noexcept nogil:
+cdef inline Py_ssize_t allocation_size(size_t size) noexcept nogil:
     """Return the memory that an allocation uses, including the allocator's overhead and rounding."""
     if size >= 131072:
         return <Py_ssize_t>((size + 16 + 4095) & ~<size_t>4095)
     return 32 if size <= 24 else <Py_ssize_t>((size + 23) & ~<size_t>15)
 
 
-cdef inline size_t room_for(size_t size) noexcept nogil:
+cdef inline size_t usable_size(size_t size) noexcept nogil:
     """Round a size up to what the allocator would provide anyway, so that a value can grow a little in place."""
-    return cost_of(size) - (16 if size >= 131072 else 8)
+    return allocation_size(size) - (16 if size >= 131072 else 8)
 
 
 cdef inline size_t key_size(Record* record) noexcept nogil:
@@ -166,14 +166,14 @@ cdef inline size_t key_size(Record* record) noexcept nogil:
 
 
 cdef inline size_t value_size(Record* record) noexcept nogil:
-    return sizeof(Held) if record.value_size == OBJECT else record.value_size & ~<uint32_t>PACKED
+    return sizeof(ObjectRef) if record.value_size == OBJECT else record.value_size & ~<uint32_t>PACKED
 
 
-cdef inline char* key_at(Record* record) noexcept nogil:
+cdef inline char* key_ptr(Record* record) noexcept nogil:
     return <char*>record + HEAD_BYTES
 
 
-cdef inline char* value_at(Record* record) noexcept nogil:
+cdef inline char* value_ptr(Record* record) noexcept nogil:
     return <char*>record + HEAD_BYTES + key_size(record)
 
 
@@ -185,17 +185,17 @@ cdef inline size_t size_of(Record* record) noexcept nogil:
     return HEAD_BYTES + key_size(record) + value_size(record) + tail_size(record.key_size)
 
 
-cdef inline Held held_in(Record* record) noexcept nogil:
-    cdef Held held
-    memcpy(&held, value_at(record), sizeof(Held))
+cdef inline ObjectRef object_ref_of(Record* record) noexcept nogil:
+    cdef ObjectRef held
+    memcpy(&held, value_ptr(record), sizeof(ObjectRef))
     return held
 
 
-cdef inline Py_ssize_t weight_of(Record* record) noexcept nogil:
+cdef inline Py_ssize_t record_memory(Record* record) noexcept nogil:
     """Return a record's memory use, including the object that it refers to."""
-    cdef Py_ssize_t weight = cost_of(size_of(record))
+    cdef Py_ssize_t weight = allocation_size(size_of(record))
     if record.value_size == OBJECT:
-        weight += held_in(record).weight
+        weight += object_ref_of(record).weight
     return weight
 
 
@@ -203,20 +203,20 @@ cdef inline int64_t deadline_of(Record* record) noexcept nogil:
     """Return the expiry time in Unix milliseconds, or 0 for none."""
     cdef int64_t deadline = 0
     if record.key_size & EXPIRES:
-        memcpy(&deadline, value_at(record) + value_size(record), 8)
+        memcpy(&deadline, value_ptr(record) + value_size(record), 8)
     return deadline
 
 
 cdef inline uint64_t origin_of(Record* record, uint64_t own) noexcept nogil:
     cdef uint64_t origin = own
     if record.key_size & FOREIGN:
-        memcpy(&origin, value_at(record) + value_size(record) + (8 if record.key_size & EXPIRES else 0), 8)
+        memcpy(&origin, value_ptr(record) + value_size(record) + (8 if record.key_size & EXPIRES else 0), 8)
     return origin
 
 
 cdef inline void set_tail(Record* record, int64_t deadline, uint64_t origin) noexcept nogil:
     """Write the deadline and the origin if the record's flags call for them."""
-    cdef char* tail = value_at(record) + value_size(record)
+    cdef char* tail = value_ptr(record) + value_size(record)
     if record.key_size & EXPIRES:
         memcpy(tail, &deadline, 8)
         tail += 8
@@ -227,54 +227,54 @@ cdef inline void set_tail(Record* record, int64_t deadline, uint64_t origin) noe
 cdef inline object value_of(Record* record):
     """Return the value as a Python object."""
     if record.value_size == OBJECT:
-        return <object>held_in(record).value
+        return <object>object_ref_of(record).value
     if record.value_size & PACKED:
-        return unpacked(value_at(record), value_size(record))
-    return PyBytes_FromStringAndSize(value_at(record), record.value_size)
+        return unpacked(value_ptr(record), value_size(record))
+    return PyBytes_FromStringAndSize(value_ptr(record), record.value_size)
 
 
-cdef inline bint is_text(Record* record) noexcept:
+cdef inline bint is_string(Record* record) noexcept:
     """Return whether the value is a string."""
     if record.value_size == OBJECT:
-        return type(<object>held_in(record).value) is bytes
+        return type(<object>object_ref_of(record).value) is bytes
     return record.value_size < PACKED
 
 
 cdef inline bytes key_of(Record* record):
-    return PyBytes_FromStringAndSize(key_at(record), key_size(record))
+    return PyBytes_FromStringAndSize(key_ptr(record), key_size(record))
 
 
 cdef inline object stamp_from(uint64_t clock, uint64_t origin):
     return (<object>clock << 64) | origin
 
 
-cdef void release(Record* record, list bulky):
+cdef void free_record(Record* record, list bulky):
     """Free a record and release its object. A large object with no other reference goes to `lazy_free` instead."""
-    cdef Held held
+    cdef ObjectRef held
     if record.value_size == OBJECT:
-        held = held_in(record)
-        if held.weight > BULKY_BYTES and bulky is not None and Py_REFCNT(held.value) == 1:
+        held = object_ref_of(record)
+        if held.weight > LAZY_FREE_BYTES and bulky is not None and Py_REFCNT(held.value) == 1:
             # Clients can overwrite strings faster than the steps free them.
-            if len(bulky) < BULKY_MAX_COUNT or type(<object>held.value) is not bytes:
+            if len(bulky) < LAZY_FREE_MAX_COUNT or type(<object>held.value) is not bytes:
                 bulky.append(<object>held.value)
         Py_XDECREF(held.value)
     hc_free(record)
 
 
-cdef int free_some(list bulky) except -1:
+cdef int lazy_free_step(list bulky) except -1:
     """Free part of the last object in a lazy-free list."""
     cdef PyObject* text
     cdef Py_ssize_t size
     value = bulky.pop()
-    if type(value) in _LONG:
-        if value.shed(SHED_COUNT):
+    if type(value) in _LARGE:
+        if value.shed(LAZY_FREE_STEP_COUNT):
             bulky.append(value)
         return 0
     if type(value) is not bytes:
         if dwindles(value):
             bulky.append(value)
         return 0
-    size = PyBytes_GET_SIZE(value) - BULKY_BYTES
+    size = PyBytes_GET_SIZE(value) - LAZY_FREE_BYTES
     if size > 0:
         Py_INCREF(value)
         text = <PyObject*>value

@@ -14,7 +14,7 @@
 # no_gc_clear: `__dealloc__` needs the table even if the snapshot is collected as part of a cycle.
 @cython.final
 @cython.no_gc_clear
-cdef class Frozen:
+cdef class Snapshot:
     """The records of a table at one point in time.
 
     Args:
@@ -26,16 +26,16 @@ cdef class Frozen:
 
     cdef Table table
     # The detached index after a flush; None while the records are still in the table.
-    cdef Tree tree
-    cdef Position position
-    cdef bint ended, lacks
+    cdef DetachedTree tree
+    cdef IndexCursor position
+    cdef bint ended, out_of_memory
     # Old versions of records that changed before they were read.
-    cdef Record** kept
-    cdef size_t kept_count, kept_room
+    cdef Record** saved
+    cdef size_t saved_count, saved_capacity
     cdef readonly Py_ssize_t count
 
     def __cinit__(self, Table table):
-        sift_all(table)
+        restore_all(table)
         self.table = table
         self.count = table.root.count
         self.position.length = 0
@@ -44,17 +44,17 @@ cdef class Frozen:
 
     def __dealloc__(self):
         cdef size_t at
-        for at in range(self.kept_count):
-            release(self.kept[at], None)
-        free(self.kept)
-        self.let_go(False)
+        for at in range(self.saved_count):
+            free_record(self.saved[at], None)
+        free(self.saved)
+        self.detach(False)
         self.table.copies -= 1
 
     def take(self, int limit=256):
         """Return (key, value, deadline, stamp) of about `limit` more records; an empty list at the end."""
         return self.read(limit, NULL)
 
-    cdef list read(self, int limit, Frames* frames):
+    cdef list read(self, int limit, FrameWriter* frames):
         """Return the next records. With `frames`, encode them there and return only those that Python must encode."""
         cdef list rows = []
         cdef Node* root
@@ -62,37 +62,37 @@ cdef class Frozen:
         cdef uint64_t* entries
         cdef uint32_t at
         cdef Record* record
-        cdef Position before
+        cdef IndexCursor before
         cdef bint later
-        while self.kept_count and limit > 0 and not (frames != NULL and is_full(frames)):
+        while self.saved_count and limit > 0 and not (frames != NULL and is_full(frames)):
             limit -= 1
-            self.kept_count -= 1
-            record = self.kept[self.kept_count]
+            self.saved_count -= 1
+            record = self.saved[self.saved_count]
             try:
-                self.tell(record, frames, rows)
+                self.emit(record, frames, rows)
             finally:
-                release(record, None)
+                free_record(record, None)
         while not self.ended and limit > 0 and not (frames != NULL and is_full(frames)):
             root = &self.table.root if self.tree is None else &self.tree.root
             before = self.position
             leaf = seek(root, 0, &self.position, before.length, False)
             if leaf == NULL:
-                self.let_go(True)
+                self.detach(True)
                 break
             # The cursor was below this node, so the node was emptied and refilled: all its records are new.
-            later = is_above(&self.position, &before)
-            entries = <uint64_t*>leaf.at
+            later = is_ancestor(&self.position, &before)
+            entries = <uint64_t*>leaf.ptr
             for at in range(leaf.size):
                 if entries[at]:
                     record = record_in(entries[at])
-                    if later or record.key_size & YOUNGER:
-                        record.key_size &= ~<uint32_t>YOUNGER
+                    if later or record.key_size & AFTER_SNAPSHOT:
+                        record.key_size &= ~<uint32_t>AFTER_SNAPSHOT
                     else:
                         limit -= 1
-                        self.tell(record, frames, rows)
-            if not step_over(&self.position):
-                self.let_go(True)
-        if self.lacks:
+                        self.emit(record, frames, rows)
+            if not advance_cursor(&self.position):
+                self.detach(True)
+        if self.out_of_memory:
             raise MemoryError("not enough memory to save the records that changed during a snapshot")
         return rows
 
@@ -104,70 +104,70 @@ cdef class Frozen:
                 yield key, value, deadline
             rows = self.take()
 
-    cdef inline int tell(self, Record* record, Frames* frames, list rows) except -1:
+    cdef inline int emit(self, Record* record, FrameWriter* frames, list rows) except -1:
         if frames == NULL or not add_frame(frames, record, self.table.own):
-            rows.append(self.row_of(record))
+            rows.append(self.tuple_of(record))
         return 0
 
-    cdef tuple row_of(self, Record* record):
+    cdef tuple tuple_of(self, Record* record):
         return key_of(record), value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.table.own))
 
     cdef inline bint passed(self, uint32_t slot, uint64_t hashed) noexcept:
         """Return whether the cursor has passed a key's leaf."""
-        return is_done(&self.position, slot, hashed)
+        return is_before_cursor(&self.position, slot, hashed)
 
-    cdef void keep(self, Record* record) noexcept:
+    cdef void save(self, Record* record) noexcept:
         """Take ownership of a record that was removed from the table."""
         cdef Record** kept
-        if self.kept_count == self.kept_room:
-            kept = <Record**>realloc(self.kept, 2 * (self.kept_room + 32) * sizeof(Record*))
+        if self.saved_count == self.saved_capacity:
+            kept = <Record**>realloc(self.saved, 2 * (self.saved_capacity + 32) * sizeof(Record*))
             if kept == NULL:
                 # Out of memory: fail the snapshot rather than leave it incomplete.
-                self.lacks = True
-                release(record, None)
+                self.out_of_memory = True
+                free_record(record, None)
                 return
-            self.kept = kept
-            self.kept_room = 2 * (self.kept_room + 32)
-        self.kept[self.kept_count] = record
-        self.kept_count += 1
+            self.saved = kept
+            self.saved_capacity = 2 * (self.saved_capacity + 32)
+        self.saved[self.saved_count] = record
+        self.saved_count += 1
 
-    cdef void move_to(self, Tree tree):
+    cdef void move_to(self, DetachedTree tree):
         """Continue in a tree that the table has detached."""
         if not self.ended:
             self.tree = tree
             tree.readers += 1
 
-    cdef void keep_slot(self, Node* node, int depth, uint32_t slot) noexcept:
+    cdef void save_slot(self, Node* node, int depth, uint32_t slot) noexcept:
         """Take ownership of the unread records of a slot that the table is dropping."""
-        cdef uint64_t* entries = <uint64_t*>node.at
+        cdef uint64_t* entries = <uint64_t*>node.ptr
         cdef uint32_t at, before
         cdef Record* record
-        if node.at == NULL:
+        if node.ptr == NULL:
             return
         if node.size == FORK:
             for at in range(<uint32_t>fanout(depth)):
-                before = below(node, at).count
-                self.keep_slot(below(node, at), depth + 1, slot)
-                node.count -= before - below(node, at).count
+                before = child_at(node, at).count
+                self.save_slot(child_at(node, at), depth + 1, slot)
+                node.count -= before - child_at(node, at).count
             return
         for at in range(node.size):
             if entries[at]:
                 record = record_in(entries[at])
-                if not record.key_size & YOUNGER and not self.passed(slot, hash_of(key_at(record), key_size(record))):
+                if not record.key_size & AFTER_SNAPSHOT and not self.passed(slot, hash_of(key_ptr(record), key_size(record))):
                     entries[at] = 0
                     node.count -= 1
-                    self.table.take(-weight_of(record))
-                    self.keep(record)
+                    self.table.account(-record_memory(record))
+                    self.save(record)
 
-    cdef void let_go(self, bint whole):
+    cdef void detach(self, bint whole):
         """Detach from the table. If the scan is not complete, the table must clear the remaining flags."""
         cdef Table table = self.table
         if self.ended:
             return
         if self.tree is not None:
             self.tree.readers -= 1
-            if self.tree not in table.old:
-                table.buried.append(self.tree)
+            if self.tree not in table.flushed:
+                table.garbage.append(self.tree)
             self.tree = None
         else:
             table.reader = NULL
@@ -176,7 +176,7 @@ cdef class Frozen:
         self.ended = True
 
 
-class WholeCopy(list):
+class EagerSnapshot(list):
     """Eager alternative to `Snapshot`: a list of (key, value, deadline, stamp)."""
 
     count = property(len)

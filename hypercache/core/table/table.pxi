@@ -22,9 +22,9 @@ cdef enum:
     USES_MAX = 255
     USES_FACTOR = 10
     SLOTS_COUNT = 16384
-    SIFTED_COUNT = 512
+    RESTORE_STEP_COUNT = 512
     FLUSHED_MAX_COUNT = 4  # flushed trees that may wait for `release`; one more flush frees the oldest at once
-    AHEAD_COUNT = 8  # prefetch distance
+    PREFETCH_DISTANCE = 8  # prefetch distance
 
 
 @cython.final
@@ -39,10 +39,10 @@ cdef class Memory:
 
     cdef public Py_ssize_t used, beside, bound
     # Usage after the last write that left it over the limit, and the usage up to which writes need no eviction.
-    cdef int64_t least, ahead
+    cdef int64_t minimum, ahead
 
     def __cinit__(self):
-        self.least = INT64_MOST
+        self.minimum = MAX_INT64
 
 
 @cython.final
@@ -57,9 +57,9 @@ cdef class Table:
     """
 
     cdef Node root
-    cdef Py_ssize_t taken
+    cdef Py_ssize_t bytes_used
     cdef Memory memory
-    cdef uint64_t clock, own, luck
+    cdef uint64_t clock, own, rng_state
     cdef int64_t now
     cdef uint32_t tick, minute
     cdef readonly uint32_t changes
@@ -68,19 +68,19 @@ cdef class Table:
     cdef PyObject* reader
     # After an aborted snapshot, records from this cursor on may still have `AFTER_SNAPSHOT` set.
     cdef bint marked
-    cdef Position marks
+    cdef IndexCursor marks
     # Detached trees: those that may have survivors of a replicated flush, and those waiting to be freed.
-    cdef list old, buried
+    cdef list flushed, garbage
     # Large removed values, to be freed in steps.
-    cdef list bulky
+    cdef list lazy_free
     # Whether `release` has freed records and is still returning their memory to the system.
     cdef bint is_shrinking
     # Clock hand of eviction: the leaf and bucket after the last sample.
-    cdef Position hand
-    cdef uint32_t hand_place
+    cdef IndexCursor hand
+    cdef uint32_t hand_bucket
     cdef public object dirty, received, lapsed, owned
     # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
-    cdef public Teller teller
+    cdef public ChangeSender teller
     cdef object deleted
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot
@@ -97,18 +97,18 @@ cdef class Table:
     def __cinit__(self, origin, rng, Memory memory=None):
         self.root.due = NEVER
         self.own = origin
-        self.luck = <uint64_t>rng.getrandbits(64) | 1
+        self.rng_state = <uint64_t>rng.getrandbits(64) | 1
         self.memory = memory
-        self.old = []
-        self.buried = []
-        self.bulky = []
+        self.flushed = []
+        self.garbage = []
+        self.lazy_free = []
         self.samples = 5
 
     def __dealloc__(self):
         cdef Py_ssize_t used = 0
-        free_below(&self.root, 0, -1, &used, NOTHING_LEFT, None)
+        free_subtree(&self.root, 0, -1, &used, NO_MINIMUM, None)
         if self.memory is not None:
-            self.memory.used -= self.taken
+            self.memory.used -= self.bytes_used
 
     @property
     def tombstones(self):
@@ -178,12 +178,12 @@ cdef class Table:
 
     @property
     def used_bytes(self):
-        return self.taken
+        return self.bytes_used
 
     @property
     def settles(self):
         """Whether survivors of a flush still have to be restored."""
-        return bool(self.old)
+        return bool(self.flushed)
 
     # Single records
 
@@ -212,7 +212,7 @@ cdef class Table:
     def size_of(self, bytes key not None):
         """Return a record's memory use in bytes, or 0 if the key is absent."""
         cdef Record* record = self.find(key)
-        return 0 if record == NULL else weight_of(record) + 2 * sizeof(uint64_t)
+        return 0 if record == NULL else record_memory(record) + 2 * sizeof(uint64_t)
 
     def put(self, bytes key not None, value not None, int64_t deadline, stamp):
         """Set a record; return whether the key is new."""
@@ -221,30 +221,30 @@ cdef class Table:
         cdef uint64_t clock = stamp >> 64
         cdef uint64_t origin = stamp & 0xFFFFFFFFFFFFFFFF
         cdef uint32_t slot
-        cdef Held held
-        cdef char[COMPACT_ROOM_BYTES] room
+        cdef ObjectRef held
+        cdef char[COMPACT_BUFFER_BYTES] room
         cdef Argument packed
         cdef int new
         at = PyBytes_AS_STRING(key)
         slot = slot_of(at, size)
-        if type(value) is bytes and PyBytes_GET_SIZE(value) <= LONG_VALUE_BYTES:
+        if type(value) is bytes and PyBytes_GET_SIZE(value) <= INLINE_MAX_BYTES:
             return self.write(
                 at, size, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0, deadline, clock, origin, slot, hash_of(at, size)
             ) == 1
         if type(value) is not bytes and pack(value, room, &packed):
-            return self.write(at, size, packed.at, packed.size, PACKED, deadline, clock, origin, slot, hash_of(at, size)) == 1
+            return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hash_of(at, size)) == 1
         text = None if type(value) is bytes else compacted(value)
         if text is not None:
             return self.write(
                 at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED, deadline, clock, origin, slot, hash_of(at, size)
             ) == 1
         if type(value) is bytes:
-            held.weight = cost_of(PyBytes_GET_SIZE(value) + BYTES_HEAD)
+            held.weight = allocation_size(PyBytes_GET_SIZE(value) + BYTES_HEAD)
         else:
-            value = enlarged(value)
-            held.weight = long_weight(value)
+            value = to_large(value)
+            held.weight = collection_memory(value)
         held.value = <PyObject*>value
-        new = self.write(at, size, <const char*>&held, sizeof(Held), OBJECT, deadline, clock, origin, slot, hash_of(at, size))
+        new = self.write(at, size, <const char*>&held, sizeof(ObjectRef), OBJECT, deadline, clock, origin, slot, hash_of(at, size))
         Py_INCREF(value)
         return new == 1
 
@@ -254,12 +254,12 @@ cdef class Table:
         The caller must then call `put`. Return -1 and change nothing if the string is stored inline or is shared.
         """
         cdef Record* record = self.find(key)
-        cdef Held held
+        cdef ObjectRef held
         cdef PyObject* text
         cdef Py_ssize_t size
         if record == NULL or record.value_size != OBJECT or self.copies:
             return -1
-        held = held_in(record)
+        held = object_ref_of(record)
         if type(<object>held.value) is not bytes or Py_REFCNT(held.value) != 1:
             return -1
         size = PyBytes_GET_SIZE(<object>held.value)
@@ -267,7 +267,7 @@ cdef class Table:
         if text == NULL:
             raise MemoryError
         held.value = text
-        memcpy(value_at(record), &held, sizeof(Held))
+        memcpy(value_ptr(record), &held, sizeof(ObjectRef))
         if at > size:
             memset(PyBytes_AS_STRING(<object>held.value) + size, 0, at - size)
         memcpy(PyBytes_AS_STRING(<object>held.value) + at, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
@@ -317,12 +317,12 @@ cdef class Table:
     def slots(self, bint sure=True):
         """Return one byte per slot: 1 if it has records. Unless `sure`, also 1 if it may have survivors of a flush."""
         cdef bytearray flags = bytearray(SLOT_MASK + 1)
-        cdef Tree tree
+        cdef DetachedTree tree
         if sure:
-            sift_all(self)
+            restore_all(self)
         mark_slots(&self.root, flags, None)
-        for tree in self.old:
-            mark_slots(&tree.root, flags, tree.sifted)
+        for tree in self.flushed:
+            mark_slots(&tree.root, flags, tree.restored)
         return flags
 
     def count_in(self, uint32_t slot):
@@ -349,9 +349,9 @@ cdef class Table:
         cdef int64_t count = 0
         if self.root.count:
             for slot in range(min(PyBytes_GET_SIZE(flags), SLOTS_COUNT)):
-                group = below(&self.root, slot >> 7)
+                group = child_at(&self.root, slot >> 7)
                 if group.count and PyBytes_AS_STRING(flags)[slot]:
-                    count += below(group, slot & 127).count
+                    count += child_at(group, slot & 127).count
         return count
 
     def version(self, uint32_t slot):
@@ -362,14 +362,14 @@ cdef class Table:
     def keys(self, uint32_t slot, int64_t now_ms=0):
         """Return the keys of a slot. With `now_ms`, omit those expired by then."""
         cdef uint32_t at
-        cdef Records found = Records()
+        cdef RecordArray found = RecordArray()
         cdef int64_t deadline
         cdef list keys = []
         found.gather(self.slot_node(slot))
         for at in range(found.count):
-            deadline = deadline_of(found.at[at]) if now_ms else 0
+            deadline = deadline_of(found.ptr[at]) if now_ms else 0
             if not deadline or deadline > now_ms:
-                keys.append(key_of(found.at[at]))
+                keys.append(key_of(found.ptr[at]))
         return keys
 
     def scan(self, uint32_t slot, int64_t wanted, int64_t now_ms, bytes pattern not None):
@@ -384,7 +384,7 @@ cdef class Table:
         Returns:
             The next slot (0 at the end) and the matching keys.
         """
-        cdef Position position
+        cdef IndexCursor position
         cdef Node* leaf
         cdef Argument glob, key
         cdef Record* record
@@ -393,8 +393,8 @@ cdef class Table:
         cdef int64_t seen = 0, deadline
         cdef list found = []
         cdef bint matches_all = pattern == b"*"
-        glob.at, glob.size = PyBytes_AS_STRING(pattern), PyBytes_GET_SIZE(pattern)
-        sift_all(self)
+        glob.ptr, glob.size = PyBytes_AS_STRING(pattern), PyBytes_GET_SIZE(pattern)
+        restore_all(self)
         position.digits[0], position.digits[1], position.length = slot >> 7, slot & 127, SLOT_DEPTH
         while True:
             leaf = seek(&self.root, 0, &position, position.length, False)
@@ -405,7 +405,7 @@ cdef class Table:
             if leaf == NULL:
                 return 0, found
             slot = next
-            entries = <uint64_t*>leaf.at
+            entries = <uint64_t*>leaf.ptr
             for place in range(leaf.size):
                 if not entries[place]:
                     continue
@@ -414,23 +414,23 @@ cdef class Table:
                 if deadline and deadline <= now_ms:
                     continue
                 seen += 1
-                key.at, key.size = key_at(record), key_size(record)
+                key.ptr, key.size = key_ptr(record), key_size(record)
                 if matches_all or is_match(&glob, &key):
                     found.append(key_of(record))
-            if not step_over(&position):
+            if not advance_cursor(&position):
                 return (slot + 1) % SLOTS_COUNT if seen >= wanted else 0, found
 
     def stamps(self, uint32_t slot):
         """Return (xxh64 of the key, stamp) for each record of a slot."""
         cdef uint32_t at
-        cdef Records found = Records()
+        cdef RecordArray found = RecordArray()
         cdef Record* record
         cdef list summary = []
         found.gather(self.slot_node(slot))
         for at in range(found.count):
-            record = found.at[at]
+            record = found.ptr[at]
             summary.append(
-                (hc_xxh64(<const uint8_t*>key_at(record), key_size(record)), stamp_from(record.clock, origin_of(record, self.own)))
+                (hc_xxh64(<const uint8_t*>key_ptr(record), key_size(record)), stamp_from(record.clock, origin_of(record, self.own)))
             )
         return summary
 
@@ -440,13 +440,13 @@ cdef class Table:
         Records expired at ``now_ms`` are omitted; 0 omits none.
         """
         cdef uint32_t at
-        cdef Records found = Records()
+        cdef RecordArray found = RecordArray()
         cdef Record* record
         cdef uint64_t total = 0
         cdef int64_t since = 0, until = NEVER, deadline
         found.gather(self.slot_node(slot))
         for at in range(found.count):
-            record = found.at[at]
+            record = found.ptr[at]
             deadline = deadline_of(record) if now_ms else 0
             if deadline and deadline <= now_ms:
                 since = max(since, deadline)
@@ -469,7 +469,7 @@ cdef class Table:
             owned: 1 for each slot to sample from; None for all slots.
         """
         cdef Record* found[256]
-        cdef int number = draw(self, found, min(count, 256), expiring, owned)
+        cdef int number = sample_records(self, found, min(count, 256), expiring, owned)
         return [key_of(found[at]) for at in range(number)]
 
     # Expiry
@@ -488,61 +488,61 @@ cdef class Table:
         cdef Expiry work = Expiry(self, limit, named)
         cdef Py_ssize_t used = 0
         cdef int which, step
-        sift_all(self)
-        if self.root.at == NULL or self.root.due > self.now:
-            return 0, 0, work.gone
+        restore_all(self)
+        if self.root.ptr == NULL or self.root.due > self.now:
+            return 0, 0, work.removed_keys
         for step in range(128):
             which = (self.expiring_from + step) & 127
-            if below(&self.root, which).due <= self.now:
-                work.look(below(&self.root, which), 1, which << 7, &used)
+            if child_at(&self.root, which).due <= self.now:
+                work.expire_below(child_at(&self.root, which), 1, which << 7, &used)
                 if work.left <= 0:
                     break
         self.expiring_from = which
         self.root.count -= work.removed
         self.root.expiring -= work.removed
-        self.root.due = soonest_below(&self.root, 0)
+        self.root.due = earliest_deadline(&self.root, 0)
         if not self.root.count:
-            used -= cost_of(128 * sizeof(Node))
-            free(self.root.at)
-            self.root.at = NULL
-        self.take(used)
-        return work.seen, work.removed, work.gone
+            used -= allocation_size(128 * sizeof(Node))
+            free(self.root.ptr)
+            self.root.ptr = NULL
+        self.account(used)
+        return work.seen, work.removed, work.removed_keys
 
     def due(self, int limit, owned=None):
         """Return expired keys of the ``owned`` slots without removing them."""
-        cdef Records found
+        cdef RecordArray found
         cdef list keys = []
         cdef Node* group
         cdef Node* node
         cdef int which, slot
         cdef uint32_t at
         cdef int64_t deadline, soonest
-        sift_all(self)
-        if self.root.at == NULL or self.root.due > self.now:
+        restore_all(self)
+        if self.root.ptr == NULL or self.root.due > self.now:
             return keys
         for which in range(128):
-            group = below(&self.root, which)
+            group = child_at(&self.root, which)
             if group.due > self.now:
                 continue
             for slot in range(128):
-                node = below(group, slot)
+                node = child_at(group, slot)
                 if node.due > self.now or (owned is not None and not owned[which << 7 | slot]):
                     continue
-                found = Records()
+                found = RecordArray()
                 found.gather(node)
                 soonest = NEVER
                 for at in range(found.count):
-                    deadline = deadline_of(found.at[at])
+                    deadline = deadline_of(found.ptr[at])
                     if deadline:
                         soonest = min(soonest, deadline)
                         if deadline <= self.now:
-                            keys.append(key_of(found.at[at]))
+                            keys.append(key_of(found.ptr[at]))
                             if len(keys) >= limit:
                                 return keys
                 if node.size != FORK:
                     node.due = soonest
-            group.due = soonest_below(group, 1)
-        self.root.due = soonest_below(&self.root, 0)
+            group.due = earliest_deadline(group, 1)
+        self.root.due = earliest_deadline(&self.root, 0)
         return keys
 
     # The whole table
@@ -550,109 +550,109 @@ cdef class Table:
     def freeze(self):
         """Return a snapshot of the records."""
         while self.marked:
-            unmark(self)
+            clear_snapshot_flags(self)
         if self.reader != NULL:
             # Only one copy-on-write snapshot can be active. A second one is rare, so copy it eagerly.
             rows = [(key, *self.record(key)) for slot in range(SLOT_MASK + 1) for key in self.keys(slot)]
-            return WholeCopy([(key, type_of(value).copy(value), deadline, stamp) for key, value, deadline, stamp in rows])
-        return Frozen(self)
+            return EagerSnapshot([(key, type_of(value).copy(value), deadline, stamp) for key, value, deadline, stamp in rows])
+        return Snapshot(self)
 
     def empty(self):
         """Remove all records; `release` frees them."""
         if self.root.count or self.reader != NULL:
-            self.old.append(self.let_go())
-        flushed, self.old = self.old, []
+            self.flushed.append(self.detach())
+        flushed, self.flushed = self.flushed, []
         self.marked = False
         for tree in flushed:
-            self.buried.append(tree)
-            self.limit_buried()
+            self.garbage.append(tree)
+            self.limit_garbage()
 
     def sift(self, floor):
         """Remove all records stamped at or below ``floor``. Newer records are restored lazily, slot by slot."""
-        cdef Tree tree
+        cdef DetachedTree tree
         cdef uint64_t clock = floor >> 64
         cdef uint64_t origin = floor & 0xFFFFFFFFFFFFFFFF
-        for tree in self.old:
+        for tree in self.flushed:
             if clock > tree.floor_clock or (clock == tree.floor_clock and origin > tree.floor_origin):
                 tree.floor_clock, tree.floor_origin = clock, origin
         if self.root.count:
             self.marked = False
-            tree = self.let_go()
+            tree = self.detach()
             tree.floor_clock, tree.floor_origin = clock, origin
-            tree.sifted = bytearray(SLOTS_COUNT)
-            self.old.append(tree)
-            if len(self.old) > FLUSHED_MAX_COUNT:
-                sift_some(self, 1 << 30)
-                self.limit_buried()
+            tree.restored = bytearray(SLOTS_COUNT)
+            self.flushed.append(tree)
+            if len(self.flushed) > FLUSHED_MAX_COUNT:
+                restore_some(self, 1 << 30)
+                self.limit_garbage()
 
     def adopt(self, Table other not None):
         """Replace this table's records with those of another table. Open snapshots of both stay valid."""
         cdef int which, slot
         cdef Node* group
-        sift_all(other)
+        restore_all(other)
         self.empty()
         self.root = other.root
         other.root = Node(NULL, NEVER, 0, 0, 0, 0)
-        self.buried += other.buried
-        other.buried = []
-        self.take(other.taken)
-        other.take(-other.taken)
+        self.garbage += other.garbage
+        other.garbage = []
+        self.account(other.bytes_used)
+        other.account(-other.bytes_used)
         self.marked, self.marks = other.marked, other.marks
         other.marked = False
         self.reader, other.reader = other.reader, NULL
         if self.reader != NULL:
-            (<Frozen>self.reader).table = self
+            (<Snapshot>self.reader).table = self
             self.copies += 1
             other.copies -= 1
-        if self.root.at == NULL:
+        if self.root.ptr == NULL:
             return
         for which in range(128):
-            group = below(&self.root, which)
+            group = child_at(&self.root, which)
             if group.count:
                 for slot in range(128):
                     self.changes += 1
-                    below(group, slot).version = self.changes
+                    child_at(group, slot).version = self.changes
 
     def exchange(self, Table other not None):
         """Swap the records of two tables, with their metadata. Open snapshots of both stay valid."""
         cdef int moved = (other.reader != NULL) - (self.reader != NULL)
         self.root, other.root = other.root, self.root
-        self.taken, other.taken = other.taken, self.taken
+        self.bytes_used, other.bytes_used = other.bytes_used, self.bytes_used
         self.changes, other.changes = other.changes, self.changes
         self.expiring_from, other.expiring_from = other.expiring_from, self.expiring_from
         self.marked, other.marked = other.marked, self.marked
         self.marks, other.marks = other.marks, self.marks
-        self.old, other.old = other.old, self.old
-        self.buried, other.buried = other.buried, self.buried
-        self.bulky, other.bulky = other.bulky, self.bulky
+        self.flushed, other.flushed = other.flushed, self.flushed
+        self.garbage, other.garbage = other.garbage, self.garbage
+        self.lazy_free, other.lazy_free = other.lazy_free, self.lazy_free
         self.hand, other.hand = other.hand, self.hand
-        self.hand_place, other.hand_place = other.hand_place, self.hand_place
+        self.hand_bucket, other.hand_bucket = other.hand_bucket, self.hand_bucket
         self.clock = other.clock = max(self.clock, other.clock)
         self.reader, other.reader = other.reader, self.reader
         self.copies += moved
         other.copies -= moved
         if self.reader != NULL:
-            (<Frozen>self.reader).table = self
+            (<Snapshot>self.reader).table = self
         if other.reader != NULL:
-            (<Frozen>other.reader).table = other
+            (<Snapshot>other.reader).table = other
 
     def drop(self, uint32_t slot):
         """Remove the records of a slot; `release` frees them."""
         cdef Path path
-        cdef Tree tree
+        cdef DetachedTree tree
         cdef Node* node
         cdef Node* group
-        cdef Records found
+        cdef RecordArray found
         cdef Py_ssize_t used = 0
         node = self.slot_node(slot)
         if node == NULL or not node.count:
             return
         # A detached tree for this slot alone.
-        tree = Tree()
-        if not fork(&tree.root, 0, &used) or not fork(below(&tree.root, slot >> 7), 1, &used):
-            free_below(&tree.root, 0, -1, &used, NOTHING_LEFT, None)
+        tree = DetachedTree()
+        if not fork(&tree.root, 0, &used) or not fork(child_at(&tree.root, slot >> 7), 1, &used):
+            free_subtree(&tree.root, 0, -1, &used, NO_MINIMUM, None)
             raise MemoryError
-        group = below(&self.root, slot >> 7)
+        group = child_at(&self.root, slot >> 7)
         path.nodes[0] = &self.root
         path.nodes[1] = group
         path.nodes[2] = node
@@ -662,38 +662,38 @@ cdef class Table:
         self.root.expiring -= node.expiring
         group.expiring -= node.expiring
         if self.reader != NULL:
-            (<Frozen>self.reader).keep_slot(node, SLOT_DEPTH, slot)
-        below(below(&tree.root, slot >> 7), slot & 127)[0] = node[0]
-        below(&tree.root, slot >> 7).count = tree.root.count = node.count
+            (<Snapshot>self.reader).save_slot(node, SLOT_DEPTH, slot)
+        child_at(child_at(&tree.root, slot >> 7), slot & 127)[0] = node[0]
+        child_at(&tree.root, slot >> 7).count = tree.root.count = node.count
         node[0] = Node(NULL, NEVER, 0, 0, 0, 0)
-        tidy(&path, &used)
-        self.take(used)
-        self.buried.append(tree)
+        shrink_path(&path, &used)
+        self.account(used)
+        self.garbage.append(tree)
 
     def release(self, int limit):
         """Do one step of background freeing or of restoring after a flush. Return False if there is nothing to do."""
-        cdef Tree tree
+        cdef DetachedTree tree
         cdef Py_ssize_t used = 0
         if self.marked:
-            unmark(self)
+            clear_snapshot_flags(self)
             return True
-        if self.bulky:
-            free_some(self.bulky)
+        if self.lazy_free:
+            lazy_free_step(self.lazy_free)
             return True
-        while self.buried:
-            tree = self.buried[len(self.buried) - 1]
+        while self.garbage:
+            tree = self.garbage[len(self.garbage) - 1]
             if tree.readers:
                 # The snapshot that reads the tree puts it back when it ends.
-                self.buried.pop()
+                self.garbage.pop()
                 continue
-            free_below(&tree.root, 0, limit, &used, -BULKY_BYTES, self.bulky)
+            free_subtree(&tree.root, 0, limit, &used, -LAZY_FREE_BYTES, self.lazy_free)
             if not tree.root.count:
-                self.buried.pop()
-            self.take(used)
+                self.garbage.pop()
+            self.account(used)
             self.is_shrinking = True
             return True
-        if self.old:
-            sift_some(self, limit)
+        if self.flushed:
+            restore_some(self, limit)
             return True
         # Pins are process-wide. After a flush this table frees all it can; otherwise it frees one per call.
         self.is_shrinking = hc_unpin() and self.is_shrinking
@@ -701,12 +701,12 @@ cdef class Table:
 
     # Used by the commands
 
-    cdef inline bint has_rest(self) noexcept:
+    cdef inline bint has_cleanup(self) noexcept:
         """Return whether `release` has work to do."""
-        return self.marked or len(self.buried) > 0 or len(self.bulky) > 0 or len(self.old) > 0
+        return self.marked or len(self.garbage) > 0 or len(self.lazy_free) > 0 or len(self.flushed) > 0
 
-    cdef inline void take(self, Py_ssize_t size) noexcept:
-        self.taken += size
+    cdef inline void account(self, Py_ssize_t size) noexcept:
+        self.bytes_used += size
         if self.memory is not None:
             self.memory.used += size
 
@@ -718,7 +718,7 @@ cdef class Table:
     cdef inline Record* find_in(self, uint32_t slot, uint64_t hashed, const char* key, size_t size) noexcept:
         cdef Node* leaf
         cdef uint64_t* entry
-        if self.old:
+        if self.flushed:
             restore(self, slot)
         leaf = leaf_of(&self.root, slot, hashed)
         if leaf == NULL:
@@ -752,52 +752,52 @@ cdef class Table:
         cdef int depth, had = 0, has = 1 if deadline else 0
         cdef uint32_t flags = <uint32_t>size | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         cdef size_t whole = HEAD_BYTES + size + length + tail_size(flags)
-        cdef bint younger = self.reader != NULL and not (<Frozen>self.reader).passed(slot, hashed)
+        cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
         cdef uint32_t stamp_of_use
         if size > KEY_MAX_BYTES or length >= PACKED:
             raise OverflowError("a key or a value is too long")
         if self.missing_slots is not None and PyByteArray_AS_STRING(self.missing_slots)[slot]:
             self.missing.discard(PyBytes_FromStringAndSize(key, size))
-        if self.old:
+        if self.flushed:
             restore(self, slot)
         if not walk(&self.root, slot, hashed, True, &path, &used):
-            tidy(&path, &used)
-            self.take(used)
+            shrink_path(&path, &used)
+            self.account(used)
             raise MemoryError
         node = path.nodes[path.last]
-        entry = entry_of(node, hashed, key, size) if node.at != NULL else NULL
+        entry = entry_of(node, hashed, key, size) if node.ptr != NULL else NULL
         if entry != NULL:
             old = record_in(entry[0])
             had = 1 if old.key_size & EXPIRES else 0
             if (
                 old.value_size != OBJECT
                 and kind != OBJECT
-                and cost_of(size_of(old)) == cost_of(whole)
-                and (not younger or old.key_size & YOUNGER)
+                and allocation_size(size_of(old)) == allocation_size(whole)
+                and (not younger or old.key_size & AFTER_SNAPSHOT)
             ):
                 record = old
         if record == NULL:
-            record = <Record*>hc_alloc(room_for(whole))
-            if record == NULL or (entry == NULL and not has_place(node, &used)):
+            record = <Record*>hc_alloc(usable_size(whole))
+            if record == NULL or (entry == NULL and not reserve_bucket(node, &used)):
                 free(record)
-                tidy(&path, &used)
-                self.take(used)
+                shrink_path(&path, &used)
+                self.account(used)
                 raise MemoryError
             memcpy(<char*>record + HEAD_BYTES, key, size)
             if old != NULL:
                 record.used = old.used
-                used -= weight_of(old)
+                used -= record_memory(old)
         if younger:
-            flags |= YOUNGER
+            flags |= AFTER_SNAPSHOT
         record.key_size = flags
         record.clock = clock
         record.value_size = OBJECT if kind == OBJECT else <uint32_t>length | kind
-        memcpy(value_at(record), value, length)
+        memcpy(value_ptr(record), value, length)
         set_tail(record, deadline, origin)
         if record != old:
-            used += weight_of(record)
+            used += record_memory(record)
         if entry == NULL:
-            add_entry(<uint64_t*>node.at, node.size, <uint64_t>record | hashed >> 48 << 48)
+            add_entry(<uint64_t*>node.ptr, node.size, <uint64_t>record | hashed >> 48 << 48)
             record.used = (COUNTED | self.minute << 8 | USES_FIRST) if self.counts_uses else self.tick
         else:
             self.count_use(record)
@@ -814,9 +814,9 @@ cdef class Table:
                 if has and deadline < node.due:
                     node.due = deadline
         if used:
-            self.take(used)
+            self.account(used)
         if old != NULL and record != old:
-            self.let_record_go(old, younger)
+            self.retire_record(old, younger)
         return 1 if entry == NULL else 0
 
     cdef inline int set(self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind) except -1:
@@ -824,13 +824,13 @@ cdef class Table:
         self.clock += 1
         if not deadline and self.overwrite(key, value, kind, slot, hashed):
             return self.note_set(key, slot, False)
-        return self.note_set(key, slot, self.write(key.at, key.size, value.at, value.size, kind, deadline, self.clock, self.own, slot, hashed))
+        return self.note_set(key, slot, self.write(key.ptr, key.size, value.ptr, value.size, kind, deadline, self.clock, self.own, slot, hashed))
 
     cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
         if new and self.deleted_by_slot:
-            self.deleted.discard(slot, text_of(key))
+            self.deleted.discard(slot, bytes_of(key))
         if self.dirty is not None:
-            self.dirty[text_of(key)] = 0
+            self.dirty[bytes_of(key)] = 0
         return 0
 
     cdef inline bint overwrite(self, Argument* key, Argument* value, uint32_t kind, uint32_t slot, uint64_t hashed) noexcept:
@@ -839,24 +839,24 @@ cdef class Table:
         cdef Node* leaf
         cdef uint64_t* entry
         cdef Record* record
-        if self.old or self.reader != NULL or node.at == NULL or below(node, slot >> 7).at == NULL:
+        if self.flushed or self.reader != NULL or node.ptr == NULL or child_at(node, slot >> 7).ptr == NULL:
             return False
-        node = below(below(node, slot >> 7), slot & 127)
+        node = child_at(child_at(node, slot >> 7), slot & 127)
         leaf = node if node.size != FORK else leaf_of(&self.root, slot, hashed)
-        if leaf == NULL or leaf.at == NULL:
+        if leaf == NULL or leaf.ptr == NULL:
             return False
-        entry = entry_of(leaf, hashed, key.at, key.size)
+        entry = entry_of(leaf, hashed, key.ptr, key.size)
         if entry == NULL:
             return False
         record = record_in(entry[0])
         # The first comparison also fails if any flag is set.
         if record.key_size != key.size or record.value_size == OBJECT or value.size >= PACKED:
             return False
-        if value_size(record) != value.size and cost_of(size_of(record)) != cost_of(HEAD_BYTES + key.size + value.size):
+        if value_size(record) != value.size and allocation_size(size_of(record)) != allocation_size(HEAD_BYTES + key.size + value.size):
             return False
         record.clock = self.clock
         record.value_size = <uint32_t>value.size | kind
-        memcpy(value_at(record), value.at, value.size)
+        memcpy(value_ptr(record), value.ptr, value.size)
         self.count_use(record)
         self.changes += 1
         node.version = self.changes
@@ -868,37 +868,37 @@ cdef class Table:
         cdef Py_ssize_t used = 0
         cdef uint64_t* entry
         cdef Node* node
-        if self.old:
+        if self.flushed:
             restore(self, slot)
         if not walk(&self.root, slot, hashed, False, &path, &used):
             return False
         node = path.nodes[path.last]
-        entry = entry_of(node, hashed, key, size) if node.at != NULL else NULL
+        entry = entry_of(node, hashed, key, size) if node.ptr != NULL else NULL
         if entry == NULL:
             return False
-        self.take_out(
-            &path, <uint32_t>(entry - <uint64_t*>node.at), self.reader != NULL and not (<Frozen>self.reader).passed(slot, hashed)
+        self.remove_at(
+            &path, <uint32_t>(entry - <uint64_t*>node.ptr), self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
         )
         return True
 
-    cdef inline void take_out(self, Path* path, uint32_t at, bint needed) noexcept:
+    cdef inline void remove_at(self, Path* path, uint32_t at, bint needed) noexcept:
         """Remove the record in a bucket of the path's leaf.
 
         ``needed`` is true if the active snapshot has not read that leaf yet.
         """
         cdef Node* leaf = path.nodes[path.last]
-        cdef Record* record = record_in((<uint64_t*>leaf.at)[at])
+        cdef Record* record = record_in((<uint64_t*>leaf.ptr)[at])
         cdef Py_ssize_t used = 0
         cdef int depth, had = 1 if record.key_size & EXPIRES else 0
-        remove_entry(<uint64_t*>leaf.at, leaf.size, at)
+        remove_entry(<uint64_t*>leaf.ptr, leaf.size, at)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
         for depth in range(path.last + 1):
             path.nodes[depth].count -= 1
             path.nodes[depth].expiring -= had
-        tidy(path, &used)
-        self.take(used - weight_of(record))
-        self.let_record_go(record, needed)
+        shrink_path(path, &used)
+        self.account(used - record_memory(record))
+        self.retire_record(record, needed)
 
     cdef int change_deadline(
         self, const char* key, size_t size, uint32_t slot, uint64_t hashed, int64_t deadline, uint64_t clock, uint64_t origin
@@ -914,30 +914,30 @@ cdef class Table:
         cdef uint32_t flags
         cdef size_t whole
         cdef bint kept
-        cdef bint younger = self.reader != NULL and not (<Frozen>self.reader).passed(slot, hashed)
-        if self.old:
+        cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
+        if self.flushed:
             restore(self, slot)
-        if walk(&self.root, slot, hashed, False, &path, &used) and path.nodes[path.last].at != NULL:
+        if walk(&self.root, slot, hashed, False, &path, &used) and path.nodes[path.last].ptr != NULL:
             entry = entry_of(path.nodes[path.last], hashed, key, size)
         if entry == NULL:
             raise KeyError(PyBytes_FromStringAndSize(key, size))
         record = old = record_in(entry[0])
         had = 1 if old.key_size & EXPIRES else 0
-        flags = old.key_size & (KEY_MAX_BYTES | YOUNGER) | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
+        flags = old.key_size & (KEY_MAX_BYTES | AFTER_SNAPSHOT) | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         whole = HEAD_BYTES + key_size(old) + value_size(old) + tail_size(flags)
-        used = cost_of(whole) - cost_of(size_of(old))
-        kept = younger and not old.key_size & YOUNGER
+        used = allocation_size(whole) - allocation_size(size_of(old))
+        kept = younger and not old.key_size & AFTER_SNAPSHOT
         if kept:
-            record = <Record*>hc_alloc(room_for(whole))
+            record = <Record*>hc_alloc(usable_size(whole))
             if record == NULL:
                 raise MemoryError
             memcpy(record, old, HEAD_BYTES + key_size(old) + value_size(old))
             if record.value_size == OBJECT:
                 Py_INCREF(value_of(record))
-            flags |= YOUNGER
+            flags |= AFTER_SNAPSHOT
         elif used:
             # The deadline is at the end, so realloc can usually leave a large value in place.
-            record = <Record*>realloc(old, room_for(whole))
+            record = <Record*>realloc(old, usable_size(whole))
             if record == NULL:
                 raise MemoryError
         if record != old:
@@ -952,9 +952,9 @@ cdef class Table:
             node.expiring += has - had
             if has and deadline < node.due:
                 node.due = deadline
-        self.take(used)
+        self.account(used)
         if kept:
-            (<Frozen>self.reader).keep(old)
+            (<Snapshot>self.reader).save(old)
         return 0
 
     cdef inline void count_use(self, Record* record) noexcept:
@@ -963,7 +963,7 @@ cdef class Table:
             record.used = self.tick
             return
         uses = self.uses(record)
-        if uses <= USES_FIRST or (uses < USES_MAX and self.chance() % ((uses - USES_FIRST) * USES_FACTOR + 1) == 0):
+        if uses <= USES_FIRST or (uses < USES_MAX and self.next_random() % ((uses - USES_FIRST) * USES_FACTOR + 1) == 0):
             uses += 1
         record.used = COUNTED | self.minute << 8 | uses
 
@@ -987,33 +987,33 @@ cdef class Table:
         ticks = self.tick - record.used & TICK_MASK
         return 0 if ticks > TICK_MASK >> 1 else ticks
 
-    cdef inline uint64_t chance(self) noexcept:
+    cdef inline uint64_t next_random(self) noexcept:
         """Return a random number (xorshift64*)."""
-        self.luck ^= self.luck >> 12
-        self.luck ^= self.luck << 25
-        self.luck ^= self.luck >> 27
-        return self.luck * 0x2545F4914F6CDD1DULL >> 11
+        self.rng_state ^= self.rng_state >> 12
+        self.rng_state ^= self.rng_state << 25
+        self.rng_state ^= self.rng_state >> 27
+        return self.rng_state * 0x2545F4914F6CDD1DULL >> 11
 
     cdef bint has_expired(self, Record* record) noexcept:
         return record.key_size & EXPIRES != 0 and deadline_of(record) <= self.now
 
     # Internals
 
-    cdef inline void let_record_go(self, Record* record, bint needed) noexcept:
+    cdef inline void retire_record(self, Record* record, bint needed) noexcept:
         """Free a removed record, or give it to the active snapshot if that still needs it."""
-        if needed and not record.key_size & YOUNGER:
-            (<Frozen>self.reader).keep(record)
+        if needed and not record.key_size & AFTER_SNAPSHOT:
+            (<Snapshot>self.reader).save(record)
         else:
-            release(record, self.bulky)
+            free_record(record, self.lazy_free)
 
     cdef inline Node* slot_node(self, uint32_t slot) noexcept:
         cdef Node* group
-        if self.old:
+        if self.flushed:
             restore(self, slot)
-        if slot > SLOT_MASK or self.root.at == NULL:
+        if slot > SLOT_MASK or self.root.ptr == NULL:
             return NULL
-        group = below(&self.root, slot >> 7)
-        return NULL if group.at == NULL else below(group, slot & 127)
+        group = child_at(&self.root, slot >> 7)
+        return NULL if group.ptr == NULL else child_at(group, slot & 127)
 
     cdef uint64_t digest_of(self, Record* record) except? 0:
         cdef uint8_t[272] short
@@ -1030,30 +1030,30 @@ cdef class Table:
         halves[1] = origin_of(record, self.own)
         for at in range(16):
             text[at] = <uint8_t>(halves[at >> 3] >> (56 - 8 * (at & 7)))
-        memcpy(text + 16, key_at(record), size)
+        memcpy(text + 16, key_ptr(record), size)
         digest = hc_xxh64(text, size + 16)
         if text != short:
             free(text)
         return digest
 
-    cdef int limit_buried(self) except -1:
+    cdef int limit_garbage(self) except -1:
         """Free the oldest removed tree if too many wait: clients can flush faster than `release` is called."""
-        cdef Tree tree
+        cdef DetachedTree tree
         cdef Py_ssize_t used = 0
-        if len(self.buried) > FLUSHED_MAX_COUNT:
-            tree = self.buried.pop(0)
+        if len(self.garbage) > FLUSHED_MAX_COUNT:
+            tree = self.garbage.pop(0)
             # A snapshot that still reads the tree puts it back when it ends.
             if not tree.readers:
-                free_below(&tree.root, 0, -1, &used, NOTHING_LEFT, None)
-                self.take(used)
+                free_subtree(&tree.root, 0, -1, &used, NO_MINIMUM, None)
+                self.account(used)
         return 0
 
-    cdef Tree let_go(self):
+    cdef DetachedTree detach(self):
         """Detach the index and return it. The active snapshot continues in the detached tree."""
-        cdef Tree tree = Tree()
+        cdef DetachedTree tree = DetachedTree()
         tree.root = self.root
         self.root = Node(NULL, NEVER, 0, 0, 0, 0)
         if self.reader != NULL:
-            (<Frozen>self.reader).move_to(tree)
+            (<Snapshot>self.reader).move_to(tree)
             self.reader = NULL
         return tree

@@ -47,13 +47,13 @@ class FastPath:
     sink_failed = staticmethod(report_sink)
 
     def __init__(self, link: PeerLink, answering: Responder) -> None:
-        from hypercache.core._compiled import PeerLine
+        from hypercache.core._compiled import PeerConnection
 
         self.peer = link
         self._factory = link.factory
         self._decoder = link.decoder
         self.answering = answering
-        self.line: Any = PeerLine(self)
+        self.line: Any = PeerConnection(self)
         transport = link.transport
         is_socket = isinstance(transport, DirectSend) and link.factory.wall is time.time
         # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.

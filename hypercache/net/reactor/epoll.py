@@ -485,9 +485,9 @@ def door_of(epoll: int, *, alone: bool) -> Any:
     """Create the compiled event loop; None without the compiled core."""
     if not COMPILED:
         return None
-    from hypercache.core._compiled import Door
+    from hypercache.core._compiled import EventLoop
 
-    return Door(epoll, JOINED_SECONDS, LONG_TURN_SECONDS) if alone else Door(epoll)
+    return EventLoop(epoll, JOINED_SECONDS, LONG_TURN_SECONDS) if alone else EventLoop(epoll)
 
 
 def _nothing(call: DelayedCall) -> None:

@@ -133,9 +133,9 @@ class ClientProtocol(Protocol):
         event_loop = getattr(transport.reactor, "door", None) if type(transport) in (DirectServer, DirectUnixServer) else None
         if event_loop is None or self.factory.wall is not time.time:
             return None
-        from hypercache.core._compiled import Line
+        from hypercache.core._compiled import ClientConnection
 
-        return Line(self._engine, self)
+        return ClientConnection(self._engine, self)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         """Release the connection's resources."""

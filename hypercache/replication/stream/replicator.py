@@ -125,7 +125,7 @@ class RingReplicator(Sink):
         self.traced = TracedKeys() if tracer is None else tracer.changed
         self._sender: Any = None
         if COMPILED:
-            self._sender = _compiled.Teller(
+            self._sender = _compiled.ChangeSender(
                 keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, KeyBatch, Sent
             )
 
@@ -355,9 +355,9 @@ class RingReplicator(Sink):
         everyone = view.everyone()
         if not everyone or peers.keys() != set(everyone) or not all(peer.is_steady for peer in peers.values()):
             return None
-        listeners = {node_id: _compiled.Listener(self._sender, peers[node_id]) for node_id in everyone}
+        listeners = {node_id: _compiled.ReplicaSender(self._sender, peers[node_id]) for node_id in everyone}
         count = self.replicas_of(store)
-        return _compiled.Plan(store, listeners, None if view.alike(count) else view.targets_by(count))
+        return _compiled.ReplicationPlan(store, listeners, None if view.alike(count) else view.targets_by(count))
 
     def _send_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
         """Send changed keys through the compiled core, and let it send future ones if it can. Returns the unsent keys."""

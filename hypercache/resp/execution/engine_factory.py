@@ -62,11 +62,11 @@ def _built_in_functions() -> dict[str, CommandFunction]:
 
 def _core_for(server: ServerContext) -> Any:
     """Create the state shared by a node's compiled engines. They accelerate only unmodified built-in commands."""
-    from hypercache.core._compiled import Core
+    from hypercache.core._compiled import SharedState
 
     built_in = _built_in_functions()
     served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
-    core = Core(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
+    core = SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     core.serve(served, server.table.commands.values(), _SIMPLE, _QUIET)
     server.channels.fan_out = core.fan_out
     return core

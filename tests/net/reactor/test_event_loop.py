@@ -29,11 +29,11 @@ class Served:
     """Clients on sockets of their own, and the door that serves them."""
 
     def __init__(self) -> None:
-        from hypercache.core._compiled import Door
+        from hypercache.core._compiled import EventLoop
 
         self.node = EngineClient()
         self.epoll = select.epoll()
-        self.door = Door(self.epoll.fileno())
+        self.door = EventLoop(self.epoll.fileno())
         self.tellings = 0
         self.sockets: list[socket.socket] = []
         self.sessions: dict[socket.socket, Session] = {}
@@ -44,14 +44,14 @@ class Served:
         self.push, self.dataReceived = self.unsent.append, self.unrun.append
 
     def connect(self) -> socket.socket:
-        from hypercache.core._compiled import Line
+        from hypercache.core._compiled import ClientConnection
 
         near, far = socket.socketpair()
         near.setblocking(False)
         far.setblocking(False)
         session = Session(len(self.sockets), self.node.keyspace, self.node.server, self.node.now_ms)
         self.epoll.register(near.fileno(), select.EPOLLIN)
-        line = Line(engine_for(session, self.node.server.table, RequestParser()), self)
+        line = ClientConnection(engine_for(session, self.node.server.table, RequestParser()), self)
         session.push = line.push
         self.door.open(near.fileno(), line)
         self.sockets += near, far

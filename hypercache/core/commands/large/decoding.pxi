@@ -8,17 +8,17 @@ cdef inline bint unpack_binary(const uint8_t** cursor, const uint8_t* end, Argum
     """Read one MessagePack binary; return False if the input has none there, or is cut short."""
     cdef const uint8_t* ptr = cursor[0]
     cdef size_t left = end - ptr, head
-    if left >= 2 and ptr[0] == TEXT_8:
+    if left >= 2 and ptr[0] == BIN_8:
         head, string.size = 2, ptr[1]
-    elif left >= 3 and ptr[0] == TEXT_16:
+    elif left >= 3 and ptr[0] == BIN_16:
         head, string.size = 3, ptr[1] << 8 | ptr[2]
-    elif left >= 5 and ptr[0] == TEXT_32:
+    elif left >= 5 and ptr[0] == BIN_32:
         head, string.size = 5, hc_u32(ptr + 1)
     else:
         return False
     if <size_t>string.size > left - head:
         return False
-    string.at = <const char*>ptr + head
+    string.ptr = <const char*>ptr + head
     cursor[0] = ptr + head + string.size
     return True
 
@@ -50,16 +50,16 @@ cdef object decode_large(const uint8_t* data, size_t size):
     if count <= 0xFFFF or not SET_CODE <= code <= HASH_CODE or (code != SET_CODE and count & 1):
         return None
     data += 6
-    collection = _LONG_CLASSES[code]()
+    collection = _LARGE_CLASSES[code]()
     for _ in range(count if code == SET_CODE else count // 2):
         if not unpack_binary(&data, end, &member):
             return None
         if code == SET_CODE:
-            if not put_in_set(<LongSet>collection, &member):
+            if not put_in_set(<LargeSet>collection, &member):
                 return None
         elif code == HASH_CODE:
-            if not unpack_binary(&data, end, &value) or not put_under(&(<LongHash>collection).rows, &member, &value):
+            if not unpack_binary(&data, end, &value) or not hash_set(&(<LargeHash>collection).entries, &member, &value):
                 return None
-        elif not unpack_score(&data, end, &score) or not put_score(<LongSortedSet>collection, &member, score):
+        elif not unpack_score(&data, end, &score) or not put_score(<LargeSortedSet>collection, &member, score):
             return None
     return collection if data == end else None

@@ -2,57 +2,57 @@
 
 
 @cython.final
-cdef class LongList:
+cdef class LargeList:
     """Equivalent of `hypercache.values.lists.List` for many or long elements.
 
     Args:
         elements: the initial elements.
     """
 
-    cdef Chunks chunks
+    cdef ChunkList chunks
 
     def __cinit__(self, elements=()):
         self.push(elements, left=False)
 
     def __dealloc__(self):
-        end_chunks(&self.chunks)
+        free_chunks(&self.chunks)
 
     def __len__(self):
         return self.chunks.total
 
     def __getitem__(self, int64_t place):
         cdef Argument text
-        cdef Element element
+        cdef ListPosition element
         if place < 0:
             place += self.chunks.total
         if not 0 <= place < self.chunks.total:
             raise IndexError("index out of range")
         element = element_at(&self.chunks, place)
         next_element(&self.chunks, &element, &text)
-        return text_of(&text)
+        return bytes_of(&text)
 
     def __iter__(self):
         cdef int64_t place = 0
         while place < self.chunks.total:
-            yield from self.cut(place, place + LOOKED_AT_COUNT)
-            place += LOOKED_AT_COUNT
+            yield from self.cut(place, place + ITERATION_STEP_COUNT)
+            place += ITERATION_STEP_COUNT
 
     def __reversed__(self):
         cdef int64_t place = self.chunks.total
         while place > 0:
-            yield from reversed(self.cut(max(<int64_t>0, place - LOOKED_AT_COUNT), place))
-            place -= LOOKED_AT_COUNT
+            yield from reversed(self.cut(max(<int64_t>0, place - ITERATION_STEP_COUNT), place))
+            place -= ITERATION_STEP_COUNT
 
     @property
     def size(self):
         """Approximate memory use in bytes."""
-        return self.chunks.taken
+        return self.chunks.bytes_used
 
     def push(self, elements, *, bint left):
         """Push elements at one end, one by one."""
         cdef Argument text
         for element in elements:
-            see_bytes(element, &text)
+            view_bytes(element, &text)
             if not push_element(&self.chunks, &text, left):
                 raise MemoryError
 
@@ -68,78 +68,78 @@ cdef class LongList:
         """Return the slice from `begin` to `end`, which must not be negative."""
         cdef list found = []
         cdef Argument text
-        cdef Element element
+        cdef ListPosition element
         end = min(end, self.chunks.total)
         if begin < end:
             element = element_at(&self.chunks, begin)
         while begin < end:
             next_element(&self.chunks, &element, &text)
-            found.append(text_of(&text))
+            found.append(bytes_of(&text))
             begin += 1
         return found
 
     def set(self, int64_t place, bytes element not None):
         """Replace an element."""
         cdef Argument text
-        see_bytes(element, &text)
+        view_bytes(element, &text)
         replace_element(&self.chunks, place + self.chunks.total if place < 0 else place, &text)
 
     def put_beside(self, bytes pivot not None, bytes element not None, *, bint before):
         """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
         cdef Argument text, other
-        see_bytes(pivot, &other)
-        see_bytes(element, &text)
-        return insert_beside(&self.chunks, &other, &text, before)
+        view_bytes(pivot, &other)
+        view_bytes(element, &text)
+        return insert_at_pivot(&self.chunks, &other, &text, before)
 
     def drop(self, bytes element not None, int64_t count):
         """Remove the first `count` occurrences of an element (negative: the last; 0: all). Return the number removed."""
         cdef Argument text
-        see_bytes(element, &text)
-        return drop_same(&self.chunks, &text, count)
+        view_bytes(element, &text)
+        return remove_equal(&self.chunks, &text, count)
 
     def copied(self):
         """Return a copy."""
-        cdef LongList copy = LongList()
+        cdef LargeList copy = LargeList()
         if not copy_chunks(&self.chunks, &copy.chunks):
             raise MemoryError
         return copy
 
     def encoded(self):
         """Serialize as `LIST.encode` does."""
-        cdef Output out
+        cdef OutputBuffer out
         cdef Argument text
-        cdef Element element
-        element.chunk, element.at = 0, chunk_at(&self.chunks, 0).begin if self.chunks.used else 0
-        begin_telling(&out, self.chunks.total)
+        cdef ListPosition element
+        element.chunk, element.offset = 0, chunk_at(&self.chunks, 0).begin if self.chunks.used else 0
+        begin_encoding(&out, self.chunks.total)
         while next_element(&self.chunks, &element, &text):
-            tell_text(&out, text.at, text.size)
-        return end_telling(&out)
+            encode_string(&out, text.ptr, text.size)
+        return end_encoding(&out)
 
     def shed(self, int most):
         """Free up to this many chunks, leaving the list unusable. Return whether any remain."""
-        return shed_chunks(&self.chunks, most)
+        return free_some_chunks(&self.chunks, most)
 
 
 cdef enum:
-    LOOKED_AT_COUNT = 256
+    ITERATION_STEP_COUNT = 256
 
 
-cdef int replace_element(Chunks* chunks, int64_t place, Argument* text) except -1:
-    cdef Element element = element_at(chunks, place)
+cdef int replace_element(ChunkList* chunks, int64_t place, Argument* text) except -1:
+    cdef ListPosition element = element_at(chunks, place)
     cdef Argument old
-    see_element(room_of(chunk_at(chunks, element.chunk)) + element.at, &old)
+    read_element(chunk_data(chunk_at(chunks, element.chunk)) + element.offset, &old)
     if not splice_element(chunks, element, element_bytes(old.size), text):
         raise MemoryError
-    divide_chunk(chunks, element.chunk)
+    split_chunk(chunks, element.chunk)
     trim_chunk(chunks, element.chunk)
     return 0
 
 
-cdef bint insert_beside(Chunks* chunks, Argument* pivot, Argument* text, bint before) except -1:
+cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* text, bint before) except -1:
     """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
-    cdef Element element, next
+    cdef ListPosition element, next
     cdef Argument found
-    next.chunk, next.at = 0, chunk_at(chunks, 0).begin
+    next.chunk, next.offset = 0, chunk_at(chunks, 0).begin
     while True:
         element = next
         if not next_element(chunks, &next, &found):
@@ -147,20 +147,20 @@ cdef bint insert_beside(Chunks* chunks, Argument* pivot, Argument* text, bint be
         if is_same(&found, pivot):
             break
     if not before:
-        element.at += <uint32_t>element_bytes(found.size)
+        element.offset += <uint32_t>element_bytes(found.size)
     if not splice_element(chunks, element, 0, text):
         raise MemoryError
     chunk_at(chunks, element.chunk).count += 1
     chunks.total += 1
-    divide_chunk(chunks, element.chunk)
+    split_chunk(chunks, element.chunk)
     return True
 
 
-cdef int64_t drop_same(Chunks* chunks, Argument* wanted, int64_t count) noexcept nogil:
+cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) noexcept nogil:
     """Remove occurrences of an element as LREM does. Return the number removed."""
     cdef int64_t left = chunks.total, gone = 0
     cdef uint32_t which = chunks.used - 1 if count < 0 else 0, at
-    cdef Element element
+    cdef ListPosition element
     cdef Argument text
     cdef Chunk* chunk
     cdef size_t size
@@ -171,11 +171,11 @@ cdef int64_t drop_same(Chunks* chunks, Argument* wanted, int64_t count) noexcept
         at = chunk.end if count < 0 else chunk.begin
         while left and at != (chunk.begin if count < 0 else chunk.end):
             if count < 0:
-                at -= <uint32_t>bytes_before(room_of(chunk) + at)
-            see_element(room_of(chunk) + at, &text)
+                at -= <uint32_t>bytes_before(chunk_data(chunk) + at)
+            read_element(chunk_data(chunk) + at, &text)
             size = element_bytes(text.size)
             if is_same(&text, wanted):
-                element.chunk, element.at = which, at
+                element.chunk, element.offset = which, at
                 # Shrinking cannot fail.
                 splice_element(chunks, element, size, NULL)
                 chunk.count -= 1
@@ -198,206 +198,206 @@ cdef int64_t drop_same(Chunks* chunks, Argument* wanted, int64_t count) noexcept
     return gone
 
 
-cdef int on_long_list(Engine engine, Request* request, Argument* a, LongList value, Output* out) except -1:
+cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeList value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at
-    cdef Chunks* chunks = &value.chunks
+    cdef ChunkList* chunks = &value.chunks
     cdef int64_t first = 0, last = 0, size = chunks.total
-    cdef Element element
+    cdef ListPosition element
     cdef Argument text
     if op == LLEN:
         add_number(out, c":", size)
-        return SAME if count == 2 else NOT_HERE
+        return UNCHANGED if count == 2 else FALLBACK
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
         if count < 3:
-            return NOT_HERE
+            return FALLBACK
         for at in range(2, count):
             if not push_element(chunks, &a[at], op in (LPUSH, LPUSHX)):
                 raise MemoryError
         add_number(out, c":", chunks.total)
         return CHANGED
     if op in (LPOP, RPOP):
-        return pop_long(engine, request, a, chunks, out)
+        return pop_large(engine, request, a, chunks, out)
     if op == LPOS:
         if count != 3:
-            return NOT_HERE
-        element.chunk, element.at = 0, chunk_at(chunks, 0).begin
+            return FALLBACK
+        element.chunk, element.offset = 0, chunk_at(chunks, 0).begin
         while next_element(chunks, &element, &text):
             if is_same(&text, &a[2]):
                 add_number(out, c":", first)
-                return SAME
+                return UNCHANGED
             first += 1
-        engine.answer_nil(out)
-        return SAME
+        engine.reply_nil(out)
+        return UNCHANGED
     if op == LINSERT:
         if count != 5 or not (is_word(&a[2], b"BEFORE", 6) or is_word(&a[2], b"AFTER", 5)):
-            return NOT_HERE
-        if not insert_beside(chunks, &a[3], &a[4], is_word(&a[2], b"BEFORE", 6)):
+            return FALLBACK
+        if not insert_at_pivot(chunks, &a[3], &a[4], is_word(&a[2], b"BEFORE", 6)):
             add(out, b":-1\r\n", 5)
-            return SAME
+            return UNCHANGED
         add_number(out, c":", chunks.total)
         return CHANGED
-    if count != (3 if op == LINDEX else 4) or not to_int64(a[2].at, a[2].size, &first):
-        return NOT_HERE
+    if count != (3 if op == LINDEX else 4) or not to_int64(a[2].ptr, a[2].size, &first):
+        return FALLBACK
     if op == LINDEX:
         if -size <= first < size:
             element = element_at(chunks, first + size if first < 0 else first)
             next_element(chunks, &element, &text)
-            add_bulk(out, text.at, text.size)
+            add_bulk(out, text.ptr, text.size)
         else:
-            engine.answer_nil(out)
-        return SAME
+            engine.reply_nil(out)
+        return UNCHANGED
     if op == LREM:
         # The list may become empty.
-        if not may_remove(engine):
-            return NOT_HERE
-        first = drop_same(chunks, &a[3], first)
+        if not can_delete(engine):
+            return FALLBACK
+        first = remove_equal(chunks, &a[3], first)
         add_number(out, c":", first)
-        return CHANGED if first else SAME
+        return CHANGED if first else UNCHANGED
     if op == LSET:
         if not -size <= first < size:
-            return NOT_HERE
+            return FALLBACK
         replace_element(chunks, first + size if first < 0 else first, &a[3])
         add(out, b"+OK\r\n", 5)
         return CHANGED
-    if not to_int64(a[3].at, a[3].size, &last):
-        return NOT_HERE
+    if not to_int64(a[3].ptr, a[3].size, &last):
+        return FALLBACK
     bound(&first, &last, size)
     if op == LTRIM:
-        if first == last and not may_remove(engine):
-            return NOT_HERE
+        if first == last and not can_delete(engine):
+            return FALLBACK
         drop_elements(chunks, size - last, False)
         drop_elements(chunks, first, True)
         add(out, b"+OK\r\n", 5)
         return CHANGED
     if op != LRANGE:
-        return NOT_HERE
+        return FALLBACK
     add_number(out, c"*", last - first)
     if first < last:
         element = element_at(chunks, first)
     while first < last:
         next_element(chunks, &element, &text)
-        add_bulk(out, text.at, text.size)
+        add_bulk(out, text.ptr, text.size)
         first += 1
-    return SAME
+    return UNCHANGED
 
 
-cdef int pop_long(Engine engine, Request* request, Argument* a, Chunks* chunks, Output* out) except -1:
+cdef int pop_large(Engine engine, Request* request, Argument* a, ChunkList* chunks, OutputBuffer* out) except -1:
     """Run ``LPOP|RPOP key [count]``."""
     cdef int64_t wanted = 1
-    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].at, a[2].size, &wanted) and wanted >= 0)):
-        return NOT_HERE
+    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and wanted >= 0)):
+        return FALLBACK
     wanted = min(wanted, chunks.total)
-    if wanted == chunks.total and not may_remove(engine):
-        return NOT_HERE
+    if wanted == chunks.total and not can_delete(engine):
+        return FALLBACK
     if request.count == 3:
         add_number(out, c"*", wanted)
     pop_elements(chunks, wanted, request.op == LPOP, out)
-    return CHANGED if wanted else SAME
+    return CHANGED if wanted else UNCHANGED
 
 
-cdef int pop_elements(Chunks* chunks, int64_t count, bint left, Output* out) except -1:
+cdef int pop_elements(ChunkList* chunks, int64_t count, bint left, OutputBuffer* out) except -1:
     """Pop `count` elements from one end and append them to the reply. The list must have that many."""
     cdef Argument text
     while count:
-        see_end(chunks, left, &text)
-        add_bulk(out, text.at, text.size)
+        peek_end(chunks, left, &text)
+        add_bulk(out, text.ptr, text.size)
         drop_elements(chunks, 1, left)
         count -= 1
     return 0
 
 
-cdef bint pop_long_first(Engine engine, Found* found, int64_t wanted, bint left, Output* out) except -1:
+cdef bint pop_large_first(Engine engine, KeyLookup* found, int64_t wanted, bint left, OutputBuffer* out) except -1:
     """`pop_first` (BLPOP and similar) for a large list. Return False to fall back to Python."""
     cdef object value = value_of(found.record)
-    cdef Chunks* chunks
-    if type(value) is not LongList or engine.table.copies:
+    cdef ChunkList* chunks
+    if type(value) is not LargeList or engine.table.copies:
         return False
-    chunks = &(<LongList>value).chunks
-    if chunks.total <= max(wanted, <int64_t>1) and not may_remove(engine):
+    chunks = &(<LargeList>value).chunks
+    if chunks.total <= max(wanted, <int64_t>1) and not can_delete(engine):
         return False
     add(out, b"*2\r\n", 4)
-    add_bulk(out, found.key.at, found.key.size)
+    add_bulk(out, found.key.ptr, found.key.size)
     if wanted:
         wanted = min(wanted, chunks.total)
         add_number(out, c"*", wanted)
     wanted = max(wanted, <int64_t>1)
     pop_elements(chunks, wanted, left, out)
-    take_back(engine, found.key, found.slot, found.hashed, found.record, value, taking(engine, found.key, wanted, left))
+    commit_in_place(engine, found.key, found.slot, found.hashed, found.record, value, pop_command(engine, found.key, wanted, left))
     return True
 
 
-cdef list taking(Engine engine, Argument* key, int64_t count, bint left):
+cdef list pop_command(Engine engine, Argument* key, int64_t count, bint left):
     """Return the pop command to replicate, or None if changes are not journaled."""
-    return None if engine.table.dirty is None else [b"lpop" if left else b"rpop", text_of(key), b"%d" % count]
+    return None if engine.table.dirty is None else [b"lpop" if left else b"rpop", bytes_of(key), b"%d" % count]
 
 
-cdef bint move_long_element(Engine engine, Found* source, Found* target, bint from_left, bint to_left, Output* out) except -1:
+cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target, bint from_left, bint to_left, OutputBuffer* out) except -1:
     """`move_element` if either list is large. Return False, with nothing changed, to fall back to Python."""
-    cdef Packed packed
-    cdef Making rest, made
+    cdef PackedReader packed
+    cdef PackedBuilder rest, made
     cdef Argument element
-    cdef LongList one = None, other = None
+    cdef LargeList one = None, other = None
     cdef bytes text
     if engine.table.copies:
         return False
     if source.record.value_size == OBJECT:
         value = value_of(source.record)
-        if type(value) is not LongList:
+        if type(value) is not LargeList:
             return False
         one = value
-        see_end(&one.chunks, from_left, &element)
+        peek_end(&one.chunks, from_left, &element)
     elif not open_record(source.record, LIST_CODE, &packed):
         return False
     else:
         begin_with(&rest, engine.core.scratch, &packed)
-        next_text(&packed, &element)
+        next_string(&packed, &element)
         while packed.count and not from_left:
-            next_text(&packed, &element)
+            next_string(&packed, &element)
     # Copy the element, because its storage may be freed.
-    text = text_of(&element)
+    text = bytes_of(&element)
     if source.record == target.record:
         drop_elements(&one.chunks, 1, from_left)
-        see_bytes(text, &element)
+        view_bytes(text, &element)
         if not push_element(&one.chunks, &element, to_left):
             raise MemoryError
         by = None
         if engine.table.dirty is not None:
-            by = [b"lmove", text_of(source.key), text_of(source.key), b"left" if from_left else b"right", b"left" if to_left else b"right"]
-        take_back(engine, source.key, source.slot, source.hashed, source.record, one, by)
+            by = [b"lmove", bytes_of(source.key), bytes_of(source.key), b"left" if from_left else b"right", b"left" if to_left else b"right"]
+        commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, by)
     else:
-        if (rest.count if one is None else one.chunks.total) == 1 and not may_remove(engine):
+        if (rest.count if one is None else one.chunks.total) == 1 and not can_delete(engine):
             return False
         if target.record != NULL and target.record.value_size == OBJECT:
             value = value_of(target.record)
-            if type(value) is not LongList:
+            if type(value) is not LargeList:
                 return False
             other = value
         elif target.record == NULL:
-            begin_empty(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES)
+            begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
         elif open_record(target.record, LIST_CODE, &packed):
-            begin_with(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES, &packed)
+            begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &packed)
         else:
             return False
-        see_bytes(text, &element)
+        view_bytes(text, &element)
         if other is None:
             made.count += 1
             if not splice(&made, 0 if to_left else made.size, 0, &element) or not fits(&made, LIST_CODE):
                 return False
-        engine.count_look(target.record)
+        engine.count_lookup(target.record)
         if one is None:
-            splice(&rest, 0 if from_left else rest.size - text_bytes(element.size), text_bytes(element.size), NULL)
+            splice(&rest, 0 if from_left else rest.size - packed_size(element.size), packed_size(element.size), NULL)
             rest.count -= 1
-            put_back(engine, source, &rest, LIST_CODE)
+            store_packed(engine, source, &rest, LIST_CODE)
         else:
             drop_elements(&one.chunks, 1, from_left)
-            take_back(engine, source.key, source.slot, source.hashed, source.record, one, taking(engine, source.key, 1, from_left))
+            commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, pop_command(engine, source.key, 1, from_left))
         if other is None:
-            put_back(engine, target, &made, LIST_CODE)
+            store_packed(engine, target, &made, LIST_CODE)
         else:
             if not push_element(&other.chunks, &element, to_left):
                 raise MemoryError
-            by = None if engine.table.dirty is None else [b"lpush" if to_left else b"rpush", text_of(target.key), text]
-            take_back(engine, target.key, target.slot, target.hashed, target.record, other, by)
+            by = None if engine.table.dirty is None else [b"lpush" if to_left else b"rpush", bytes_of(target.key), text]
+            commit_in_place(engine, target.key, target.slot, target.hashed, target.record, other, by)
     add_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
     engine.table.hits += 1
     return True

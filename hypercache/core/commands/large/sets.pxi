@@ -2,7 +2,7 @@
 
 
 @cython.final
-cdef class LongSet:
+cdef class LargeSet:
     """Equivalent of `hypercache.values.sets.Set` for many or long members.
 
     Args:
@@ -10,60 +10,60 @@ cdef class LongSet:
         has_words: whether the set has ever had a non-integer member.
     """
 
-    cdef Rows rows
-    cdef bint has_words
+    cdef Dict entries
+    cdef bint has_non_integers
 
     def __cinit__(self, members=(), has_words=False):
-        self.has_words = has_words
-        if not begin_rows(&self.rows):
+        self.has_non_integers = has_words
+        if not dict_init(&self.entries):
             raise MemoryError
         for member in members:
             self.put(member)
 
     def __dealloc__(self):
-        end_rows(&self.rows)
+        dict_free(&self.entries)
 
     def __len__(self):
-        return self.rows.count
+        return self.entries.count
 
     def __contains__(self, member):
-        return member in texts_of(self, &self.rows)
+        return member in member_view(self, &self.entries)
 
     def __getitem__(self, places):
-        return texts_of(self, &self.rows)[places]
+        return member_view(self, &self.entries)[places]
 
     def __iter__(self):
-        return iter(texts_of(self, &self.rows))
+        return iter(member_view(self, &self.entries))
 
     @property
     def size(self):
         """Approximate memory use in bytes."""
-        return self.rows.taken
+        return self.entries.bytes_used
 
     def put(self, bytes member not None):
         """Add a member. Return whether it is new."""
         cdef Argument text
-        see_bytes(member, &text)
+        view_bytes(member, &text)
         return put_in_set(self, &text) == 1
 
     def discard(self, bytes member not None):
         """Remove a member. Return whether it existed."""
         cdef Argument text
-        see_bytes(member, &text)
+        view_bytes(member, &text)
         return drop_from_set(self, &text)
 
     def scan(self, cursor, count):
         """Return the next cursor (0 at the end) and some members."""
-        return texts_of(self, &self.rows).scan(cursor, count)
+        return member_view(self, &self.entries).scan(cursor, count)
 
     @property
     def says_its_encoding(self):
         """Whether the members alone determine the encoding. A set that once had non-integers never becomes an intset again."""
-        return not self.has_words or any(not is_integer(member) for member in self)
+        return not self.has_non_integers or any(not is_integer(member) for member in self)
 
     def is_intset(self, packing):
         """Return whether Redis would use the intset encoding."""
-        return not self.has_words and self.rows.count <= <int64_t>packing.set_max_intset_entries
+        return not self.has_non_integers and self.entries.count <= <int64_t>packing.set_max_intset_entries
 
     def shown(self, packing):
         """Return the members in the order in which Redis would return them, if that is defined."""
@@ -71,26 +71,26 @@ cdef class LongSet:
 
     def copied(self):
         """Return a copy."""
-        cdef LongSet copy = LongSet((), self.has_words)
-        if not copy_rows(&self.rows, &copy.rows, behind_member):
+        cdef LargeSet copy = LargeSet((), self.has_non_integers)
+        if not dict_copy(&self.entries, &copy.entries, set_payload_size):
             raise MemoryError
         return copy
 
     def encoded(self):
         """Serialize as `SET.encode` does."""
-        cdef Output out
+        cdef OutputBuffer out
         cdef uint32_t place
-        begin_telling(&out, self.rows.count)
-        for place in range(self.rows.count):
-            tell_text(&out, row_text(self.rows.at[place]), self.rows.at[place].size)
-        return end_telling(&out)
+        begin_encoding(&out, self.entries.count)
+        for place in range(self.entries.count):
+            encode_string(&out, entry_member(self.entries.ptr[place]), self.entries.ptr[place].size)
+        return end_encoding(&out)
 
     def shed(self, int most):
         """Free up to this many members, leaving the set unusable. Return whether any remain."""
-        return shed_rows(&self.rows, most)
+        return dict_free_some(&self.entries, most)
 
 
-Sequence.register(LongSet)
+Sequence.register(LargeSet)
 
 
 cdef bint is_integer(bytes member) noexcept:
@@ -98,111 +98,111 @@ cdef bint is_integer(bytes member) noexcept:
     return to_int64(PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), &number)
 
 
-cdef size_t behind_member(Row* row) noexcept nogil:
+cdef size_t set_payload_size(DictEntry* row) noexcept nogil:
     return 0
 
 
-cdef int put_in_set(LongSet value, Argument* member) except -1:
+cdef int put_in_set(LargeSet value, Argument* member) except -1:
     """Add a member. Return 1 if it is new, otherwise 0."""
-    cdef uint64_t hashed = hash_of(member.at, member.size)
+    cdef uint64_t hashed = hash_of(member.ptr, member.size)
     cdef int64_t number
-    if entry_for(&value.rows, hashed, member)[0]:
+    if dict_bucket(&value.entries, hashed, member)[0]:
         return 0
-    if new_row(&value.rows, hashed, member, 0) == NULL:
+    if dict_add(&value.entries, hashed, member, 0) == NULL:
         raise MemoryError
-    value.has_words = value.has_words or not to_int64(member.at, member.size, &number)
+    value.has_non_integers = value.has_non_integers or not to_int64(member.ptr, member.size, &number)
     return 1
 
 
-cdef bint drop_from_set(LongSet value, Argument* member) noexcept nogil:
+cdef bint drop_from_set(LargeSet value, Argument* member) noexcept nogil:
     """Remove a member. Return whether it existed."""
-    cdef Row* row = take_row(&value.rows, member)
+    cdef DictEntry* row = dict_unlink(&value.entries, member)
     if row != NULL:
-        free_row(&value.rows, row, 0)
+        dict_free_entry(&value.entries, row, 0)
     return row != NULL
 
 
-cdef int on_long_set(Engine engine, Request* request, Argument* a, LongSet value, Output* out) except -1:
+cdef int run_on_large_set(Engine engine, Request* request, Argument* a, LargeSet value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at
-    cdef Rows* rows = &value.rows
+    cdef Dict* rows = &value.entries
     cdef int64_t answer = 0
     cdef uint32_t place
     if op == SISMEMBER:
         if count != 3:
-            return NOT_HERE
-        add_number(out, c":", find_row(rows, &a[2]) != NULL)
-        return SAME
+            return FALLBACK
+        add_number(out, c":", dict_find(rows, &a[2]) != NULL)
+        return UNCHANGED
     if op == SMISMEMBER:
         add_number(out, c"*", count - 2)
         for at in range(2, count):
-            add_number(out, c":", find_row(rows, &a[at]) != NULL)
-        return SAME if count > 2 else NOT_HERE
+            add_number(out, c":", dict_find(rows, &a[at]) != NULL)
+        return UNCHANGED if count > 2 else FALLBACK
     if op == SCARD:
         add_number(out, c":", rows.count)
-        return SAME if count == 2 else NOT_HERE
+        return UNCHANGED if count == 2 else FALLBACK
     if op == SMEMBERS:
-        if count != 2 or not value.has_words:
-            return NOT_HERE
+        if count != 2 or not value.has_non_integers:
+            return FALLBACK
         add_number(out, c"~" if engine.resp3 else c"*", rows.count)
         for place in range(rows.count):
-            add_bulk(out, row_text(rows.at[place]), rows.at[place].size)
-        return SAME
+            add_bulk(out, entry_member(rows.ptr[place]), rows.ptr[place].size)
+        return UNCHANGED
     if op == SSCAN:
-        return answer_part(request, a, rows, op, out)
+        return scan_dict(request, a, rows, op, out)
     if op == SRANDMEMBER:
-        return answer_drawn(engine, request, a, rows, op, out)
+        return reply_random_entries(engine, request, a, rows, op, out)
     if op == SPOP:
-        return take_drawn(engine, request, a, value, out)
-    if count < 3 or (op == SREM and rows.count <= <uint32_t>count and not may_remove(engine)):
-        return NOT_HERE
+        return pop_random_large(engine, request, a, value, out)
+    if count < 3 or (op == SREM and rows.count <= <uint32_t>count and not can_delete(engine)):
+        return FALLBACK
     for at in range(2, count):
         answer += put_in_set(value, &a[at]) if op == SADD else drop_from_set(value, &a[at])
     add_number(out, c":", answer)
-    return CHANGED if answer else SAME
+    return CHANGED if answer else UNCHANGED
 
 
-cdef int take_drawn(Engine engine, Request* request, Argument* a, LongSet value, Output* out) except -1:
+cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet value, OutputBuffer* out) except -1:
     """Run ``SPOP key [count]``."""
-    cdef Rows* rows = &value.rows
+    cdef Dict* rows = &value.entries
     cdef int64_t wanted = 1
     cdef Argument text
     cdef list taken = []
-    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].at, a[2].size, &wanted) and 0 <= wanted < DRAWN_MAX_COUNT)):
-        return NOT_HERE
-    if rows.count > <uint32_t>DRAWN_FROM_MAX_COUNT or (wanted >= rows.count and not may_remove(engine)):
-        return NOT_HERE
+    if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
+        return FALLBACK
+    if rows.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT or (wanted >= rows.count and not can_delete(engine)):
+        return FALLBACK
     rng = engine.core.server.rng
     if request.count == 3:
         add_number(out, c"~" if engine.resp3 else c"*", min(wanted, <int64_t>rows.count))
-    for place in drawn(rng, range(rows.count), wanted) if request.count == 3 else (any_place(rng, <int>rows.count),):
-        taken.append(text_in(rows.at[<uint32_t>place]))
+    for place in drawn(rng, range(rows.count), wanted) if request.count == 3 else (random_index(rng, <int>rows.count),):
+        taken.append(member_bytes(rows.ptr[<uint32_t>place]))
     for member in taken:
-        see_bytes(member, &text)
-        add_bulk(out, text.at, text.size)
+        view_bytes(member, &text)
+        add_bulk(out, text.ptr, text.size)
         drop_from_set(value, &text)
     if not taken:
-        return SAME
+        return UNCHANGED
     # Replicate the result, because the choice is random.
-    engine.core.told = [b"srem", text_of(&a[1]), *taken]
+    engine.core.replicate_as = [b"srem", bytes_of(&a[1]), *taken]
     return CHANGED
 
 
-cdef bint combine_long(Engine engine, Request* request, Argument* a, Found* found, int count, int64_t most, Output* out) except -1:
+cdef bint combine_large(Engine engine, Request* request, Argument* a, KeyLookup* found, int count, int64_t most, OutputBuffer* out) except -1:
     """`run_on_sets` if any of the sets is large. Return False to fall back to Python."""
     cdef int op = request.op, at, smallest = 0
     cdef bint stores = op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE)
     cdef list sets = []
-    cdef LongSet value, result
+    cdef LargeSet value, result
     cdef int64_t kept = 0
     for at in range(count):
         held = None if found[at].record == NULL else value_of(found[at].record)
-        if held is not None and type(held) is not LongSet and type(held) is not Set:
+        if held is not None and type(held) is not LargeSet and type(held) is not Set:
             return False
-        sets.append(held if type(held) is LongSet else LongSet(held or ()))
+        sets.append(held if type(held) is LargeSet else LargeSet(held or ()))
         if len(sets[at]) < len(sets[smallest]):
             smallest = at
     if op in (SUNION, SUNIONSTORE):
-        result = LongSet()
+        result = LargeSet()
         for value in sets:
             keep_members(result, value, (), False, 0)
     else:
@@ -211,46 +211,46 @@ cdef bint combine_long(Engine engine, Request* request, Argument* a, Found* foun
         packing = engine.core.server.packing
         if op == SINTERSTORE and value.is_intset(packing):
             # Redis iterates an intset in sorted order.
-            value = LongSet(value.shown(packing))
-        result = None if op == SINTERCARD else LongSet()
+            value = LargeSet(value.shown(packing))
+        result = None if op == SINTERCARD else LargeSet()
         kept = keep_members(result, value, tuple(sets), op not in (SDIFF, SDIFFSTORE), most)
     if op == SINTERCARD:
         add_number(out, c":", kept)
     elif stores:
-        if is_awaited(engine, &a[1]):
+        if has_blocked_client(engine, &a[1]):
             return False
-        add_number(out, c":", result.rows.count)
+        add_number(out, c":", result.entries.count)
     else:
-        members = result.shown(engine.core.server.packing) if not result.has_words else None
-        add_number(out, c"~" if engine.resp3 else c"*", result.rows.count)
-        for at in range(<int>result.rows.count):
+        members = result.shown(engine.core.server.packing) if not result.has_non_integers else None
+        add_number(out, c"~" if engine.resp3 else c"*", result.entries.count)
+        for at in range(<int>result.entries.count):
             if members is None:
-                add_bulk(out, row_text(result.rows.at[at]), result.rows.at[at].size)
+                add_bulk(out, entry_member(result.entries.ptr[at]), result.entries.ptr[at].size)
             else:
                 member = members[at]
                 add_bulk(out, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member))
     for at in range(count):
         count_read(engine, &found[at])
-    if stores and result.rows.count:
-        engine.store.put(text_of(&a[1]), result)
+    if stores and result.entries.count:
+        engine.store.put(bytes_of(&a[1]), result)
     elif stores:
-        engine.store.delete(text_of(&a[1]))
+        engine.store.delete(bytes_of(&a[1]))
     return True
 
 
-cdef int64_t keep_members(LongSet result, LongSet value, tuple others, bint wanted, int64_t most) except -1:
+cdef int64_t keep_members(LargeSet result, LargeSet value, tuple others, bint wanted, int64_t most) except -1:
     """Add to `result` the members that all `others` have or, if not ``wanted``, that none has.
 
     Stops at the given maximum (0: no limit) and returns their number. If `result` is None, they are only counted.
     """
     cdef Argument text
     cdef uint32_t place
-    cdef LongSet other
+    cdef LargeSet other
     cdef int64_t kept = 0
-    for place in range(value.rows.count):
-        see_text(value.rows.at[place], &text)
+    for place in range(value.entries.count):
+        view_member(value.entries.ptr[place], &text)
         for other in others:
-            if (find_row(&other.rows, &text) != NULL) != wanted:
+            if (dict_find(&other.entries, &text) != NULL) != wanted:
                 break
         else:
             kept += 1
@@ -261,43 +261,43 @@ cdef int64_t keep_members(LongSet result, LongSet value, tuple others, bint want
     return kept
 
 
-cdef bint move_long_member(Engine engine, Found* source, Found* target, Argument* member, Output* out) except -1:
+cdef bint move_large_member(Engine engine, KeyLookup* source, KeyLookup* target, Argument* member, OutputBuffer* out) except -1:
     """`move_member` for a large source. Return False to fall back to Python."""
     cdef object value = value_of(source.record), other = None
-    cdef Packed packed
-    cdef Making made
+    cdef PackedReader packed
+    cdef PackedBuilder made
     cdef Argument found
     cdef bint is_new = True
-    if type(value) is not LongSet or engine.table.copies or (len(value) == 1 and not may_remove(engine)):
+    if type(value) is not LargeSet or engine.table.copies or (len(value) == 1 and not can_delete(engine)):
         return False
     if target.record == NULL:
         begin_empty(&made, engine.core.scratch)
     elif target.record.value_size == OBJECT:
         other = value_of(target.record)
-        if type(other) is not LongSet:
+        if type(other) is not LargeSet:
             return False
     elif open_record(target.record, SET_CODE, &packed):
         begin_with(&made, engine.core.scratch, &packed)
-        is_new = not find_text(&packed, member, 1, &found)
+        is_new = not find_string(&packed, member, 1, &found)
     else:
         return False
     if other is None and is_new:
         made.count += 1
         if not splice(&made, made.size, 0, member) or not fits(&made, SET_CODE):
             return False
-    engine.count_look(source.record)
+    engine.count_lookup(source.record)
     if source.record != target.record:
-        engine.count_look(target.record)
+        engine.count_lookup(target.record)
     if other is value or not drop_from_set(value, member):
-        add_number(out, c":", find_row(&(<LongSet>value).rows, member) != NULL)
+        add_number(out, c":", dict_find(&(<LargeSet>value).entries, member) != NULL)
         return True
     add(out, b":1\r\n", 4)
-    by = None if engine.table.dirty is None else [b"srem", text_of(source.key), text_of(member)]
-    take_back(engine, source.key, source.slot, source.hashed, source.record, value, by)
+    by = None if engine.table.dirty is None else [b"srem", bytes_of(source.key), bytes_of(member)]
+    commit_in_place(engine, source.key, source.slot, source.hashed, source.record, value, by)
     if other is None:
         if is_new:
-            put_back(engine, target, &made, SET_CODE)
+            store_packed(engine, target, &made, SET_CODE)
     elif put_in_set(other, member):
-        by = None if engine.table.dirty is None else [b"sadd", text_of(target.key), text_of(member)]
-        take_back(engine, target.key, target.slot, target.hashed, target.record, other, by)
+        by = None if engine.table.dirty is None else [b"sadd", bytes_of(target.key), bytes_of(member)]
+        commit_in_place(engine, target.key, target.slot, target.hashed, target.record, other, by)
     return True

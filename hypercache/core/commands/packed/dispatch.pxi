@@ -1,47 +1,47 @@
 # Dispatch for commands on packed collections. Rare cases and errors fall back to Python.
 
 cdef enum Outcome:
-    NOT_HERE  # Python must run the command; nothing has changed
-    SAME      # the reply is written and the value is unchanged
+    FALLBACK  # Python must run the command; nothing has changed
+    UNCHANGED      # the reply is written and the value is unchanged
     CHANGED
 
 
-cdef bint run_on_packed(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_packed(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on one collection. Return False, with nothing changed, to fall back to Python."""
     cdef int op = request.op
     cdef bint changes = engine.core.writes[op]
     cdef Record* record
-    if engine.core.grows[op] and not engine.has_room():
+    if engine.core.grows[op] and not engine.ensure_memory():
         return False
-    record = engine.table.find_in(request.slot, request.hashed, a[1].at, a[1].size)
+    record = engine.table.find_in(request.slot, request.hashed, a[1].ptr, a[1].size)
     if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= engine.table.now:
         # Python deletes the expired key after validating the arguments.
         return False
     if record == NULL:
         if op in (HSET, HMSET, HSETNX, HINCRBYFLOAT, HINCRBY, SADD, LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD):
             return change_packed(engine, request, a, record, out)
-        return answer_missing(engine, request, a, out)
+        return reply_missing(engine, request, a, out)
     if record.value_size == OBJECT:
-        return run_on_long(engine, request, a, record, out)
+        return run_on_large(engine, request, a, record, out)
     if record.value_size < PACKED:
         return False
     return change_packed(engine, request, a, record, out) if changes else read_packed(engine, request, a, record, out)
 
 
-cdef bint answer_missing(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint reply_missing(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Reply for a missing key. Return False to fall back to Python."""
     cdef int op = request.op, count = request.count
     cdef int64_t wanted = 0
     if (op in (LLEN, SCARD, HLEN, ZCARD) and count == 2) or (op in (SISMEMBER, HEXISTS, HSTRLEN) and count == 3):
         add(out, b":0\r\n", 4)
     elif (op in (HGET, ZSCORE, ZRANK, ZREVRANK) and count == 3) or (op in (LPOP, RPOP) and count == 2):
-        engine.answer_nil(out)
-    elif op in (LPOP, RPOP) and count == 3 and to_int64(a[2].at, a[2].size, &wanted) and wanted >= 0:
+        engine.reply_nil(out)
+    elif op in (LPOP, RPOP) and count == 3 and to_int64(a[2].ptr, a[2].size, &wanted) and wanted >= 0:
         if engine.resp3:
             add(out, b"_\r\n", 3)
         else:
             add(out, b"*-1\r\n", 5)
-    elif op == ZSCAN and count == 3 and a[2].size == 1 and a[2].at[0] == c"0":
+    elif op == ZSCAN and count == 3 and a[2].size == 1 and a[2].ptr[0] == c"0":
         add(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
     else:
         return False
@@ -49,10 +49,10 @@ cdef bint answer_missing(Engine engine, Request* request, Argument* a, Output* o
     return True
 
 
-cdef inline bint is_awaited(Engine engine, Argument* key) except -1:
+cdef inline bint has_blocked_client(Engine engine, Argument* key) except -1:
     """Return whether a client is blocked on a key (BLPOP). Only the Python engine serves blocked clients."""
     awaited = engine.store.awaited
-    return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.at, key.size))
+    return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.ptr, key.size))
 
 
 cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:
@@ -61,40 +61,40 @@ cdef inline bint competes_with_waiters(Engine engine, Request* request) except -
     if not engine.core.deletes[request.op] or engine.store.awaited is None:
         return False
     for i in range(1, request.count):
-        if is_awaited(engine, &engine.reader.arguments[request.first + i]):
+        if has_blocked_client(engine, &engine.reader.arguments[request.first + i]):
             return True
     return False
 
 
-cdef inline bint may_remove(Engine engine) noexcept:
+cdef inline bint can_delete(Engine engine) noexcept:
     """Return whether a key can be deleted without a tombstone."""
     return engine.table.dirty is None or engine.table.alone
 
 
 cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed) except -1:
     cdef Table table = engine.table
-    table.remove(key.at, key.size, slot, hashed)
+    table.remove(key.ptr, key.size, slot, hashed)
     if table.dirty is not None:
         table.clock += 1
-        table.dirty[PyBytes_FromStringAndSize(key.at, key.size)] = 0
+        table.dirty[PyBytes_FromStringAndSize(key.ptr, key.size)] = 0
     return 0
 
 
-cdef inline bint fits(Making* made, int code) noexcept nogil:
+cdef inline bint fits(PackedBuilder* made, int code) noexcept nogil:
     """Return whether a value is within the count limit of the packed encoding."""
     return made.count <= (COMPACT_MAX_COUNT if code <= SET_CODE else 2 * COMPACT_MAX_COUNT)
 
 
-cdef inline bint find_text(Packed* value, Argument* wanted, int step, Argument* found) noexcept nogil:
+cdef inline bint find_string(PackedReader* value, Argument* wanted, int step, Argument* found) noexcept nogil:
     """Advance the cursor past the first string equal to `wanted`, comparing every `step`-th item."""
     cdef Argument other
     cdef int skipped
     while value.count:
-        next_text(value, found)
+        next_string(value, found)
         if is_same(found, wanted):
             return True
         for skipped in range(step - 1):
-            next_text(value, &other)
+            next_string(value, &other)
     return False
 
 
@@ -118,10 +118,10 @@ cdef inline void bound(int64_t* first, int64_t* last, int64_t size) noexcept nog
         first[0] = last[0] = 0
 
 
-cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
+cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* record, OutputBuffer* out) except -1:
     """Run a read command on an existing packed value."""
     cdef int code = code_for(request.op)
-    cdef Packed value
+    cdef PackedReader value
     cdef bint done
     if not open_record(record, code, &value) and not (code == HASH_CODE and open_expiring(record, engine.table.now, &value)):
         return False
@@ -139,33 +139,33 @@ cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* reco
     return done
 
 
-cdef int add_texts(Output* out, Packed* value, int skipped=0) except -1:
+cdef int add_strings(OutputBuffer* out, PackedReader* value, int skipped=0) except -1:
     """Append the remaining items as bulk strings. Of each pair, `skipped` < 0 keeps only the first, > 0 only the second."""
     cdef Argument text
     while value.count:
-        next_text(value, &text)
+        next_string(value, &text)
         if not skipped:
-            add_bulk(out, text.at, text.size)
+            add_bulk(out, text.ptr, text.size)
         elif skipped > 0:
-            next_text(value, &text)
-            add_bulk(out, text.at, text.size)
+            next_string(value, &text)
+            add_bulk(out, text.ptr, text.size)
         else:
-            add_bulk(out, text.at, text.size)
-            next_text(value, &text)
+            add_bulk(out, text.ptr, text.size)
+            next_string(value, &text)
     return 0
 
 
-cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* record, Output* out) except -1:
+cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* record, OutputBuffer* out) except -1:
     """Run a command that changes or creates a packed value."""
     cdef int op = request.op, code = code_for(request.op)
     cdef int64_t deadline = 0
     cdef int outcome
     cdef bint expires = False
-    cdef Packed value
-    cdef Making made
+    cdef PackedReader value
+    cdef PackedBuilder made
     cdef Argument text
     cdef size_t replies = out.size
-    if op in (LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD) and is_awaited(engine, &a[1]):
+    if op in (LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD) and has_blocked_client(engine, &a[1]):
         return False
     if record == NULL:
         begin_empty(&made, engine.core.scratch)
@@ -181,7 +181,7 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     if code == HASH_CODE:
         outcome = change_hash(engine, request, a, &made, out)
     elif op == SPOP:
-        outcome = take_any(engine, request, a, &value, &made, out)
+        outcome = pop_random_packed(engine, request, a, &value, &made, out)
     elif code == SET_CODE:
         outcome = change_set(request, a, &made, out)
     elif code == LIST_CODE:
@@ -191,23 +191,23 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     if expires and outcome == CHANGED and made.count and not (fits(&made, code) and keep_deadlines(&made, &value, request, a, &text)):
         out.size = replies
         return False
-    if not outcome or not fits(&made, code) or (not made.count and outcome == CHANGED and not may_remove(engine)):
+    if not outcome or not fits(&made, code) or (not made.count and outcome == CHANGED and not can_delete(engine)):
         out.size = replies
         return engine.core.grows[op] and may_outgrow(request, a, record) and outgrow(engine, request, a, record, out)
-    engine.count_look(record)
-    if outcome == SAME:
+    engine.count_lookup(record)
+    if outcome == UNCHANGED:
         return True
     if made.count:
         if not expires:
             finish(&made, code, &text)
-        elif text.at[0] == HASH_CODE:
-            engine.store.unwatch_fields(text_of(&a[1]))
+        elif text.ptr[0] == HASH_CODE:
+            engine.store.unwatch_fields(bytes_of(&a[1]))
         engine.set(&a[1], &text, deadline, request.slot, request.hashed, PACKED)
         return True
     remove_key(engine, &a[1], request.slot, request.hashed)
     return True
 
 
-cdef inline size_t start_of(Making* made, Argument* text) noexcept nogil:
+cdef inline size_t start_of(PackedBuilder* made, Argument* text) noexcept nogil:
     """Return the offset of the encoded element that contains a string."""
-    return text.at - made.at - (text_bytes(text.size) - text.size)
+    return text.ptr - made.ptr - (packed_size(text.size) - text.size)

@@ -1,20 +1,20 @@
 # Commands on one packed hash.
 
-cdef bint read_hash(Engine engine, Request* request, Argument* a, Packed* all, Output* out) except -1:
+cdef bint read_hash(Engine engine, Request* request, Argument* a, PackedReader* all, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at
-    cdef Packed value = all[0]
+    cdef PackedReader value = all[0]
     cdef Argument text
     if op == HMGET:
-        if count < 3 or (<size_t>count * <size_t>(value.end - value.at) > REPLY_UNCHECKED_BYTES and has_repeats(a, 2, count)):
+        if count < 3 or (<size_t>count * <size_t>(value.end - value.ptr) > REPLY_UNCHECKED_BYTES and has_repeats(a, 2, count)):
             return False
         add_number(out, c"*", count - 2)
         for at in range(2, count):
             value = all[0]
-            if find_text(&value, &a[at], 2, &text):
-                next_text(&value, &text)
-                add_bulk(out, text.at, text.size)
+            if find_string(&value, &a[at], 2, &text):
+                next_string(&value, &text)
+                add_bulk(out, text.ptr, text.size)
             else:
-                engine.answer_nil(out)
+                engine.reply_nil(out)
         return True
     if op in (HGETALL, HKEYS, HVALS, HLEN):
         if count != 2:
@@ -23,77 +23,77 @@ cdef bint read_hash(Engine engine, Request* request, Argument* a, Packed* all, O
             add_number(out, c":", value.count // 2)
         elif op == HGETALL:
             add_number(out, c"%" if engine.resp3 else c"*", value.count // 2 if engine.resp3 else value.count)
-            add_texts(out, &value)
+            add_strings(out, &value)
         else:
             add_number(out, c"*", value.count // 2)
-            add_texts(out, &value, 1 if op == HVALS else -1)
+            add_strings(out, &value, 1 if op == HVALS else -1)
         return True
     if op == HSCAN:
-        return answer_scan(request, a, &value, 2, out)
+        return scan_packed(request, a, &value, 2, out)
     if op == HRANDFIELD:
-        return answer_any(engine, request, a, &value, 2, out)
+        return reply_random_members(engine, request, a, &value, 2, out)
     if count != 3:
         return False
-    if not find_text(&value, &a[2], 2, &text):
+    if not find_string(&value, &a[2], 2, &text):
         if op == HGET:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
         else:
             add(out, b":0\r\n", 4)
         return True
-    next_text(&value, &text)
+    next_string(&value, &text)
     if op == HGET:
-        add_bulk(out, text.at, text.size)
+        add_bulk(out, text.ptr, text.size)
     else:
         add_number(out, c":", 1 if op == HEXISTS else <int64_t>text.size)
     return True
 
 
-cdef int change_hash(Engine engine, Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at = 2
     cdef int64_t number = 0, by = 0, answer = 0
     cdef char[NUMBER_MAX_BYTES] digits
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found, text
     if op == HINCRBY:
-        if count != 4 or not to_int64(a[3].at, a[3].size, &by):
-            return NOT_HERE
+        if count != 4 or not to_int64(a[3].ptr, a[3].size, &by):
+            return FALLBACK
         view(made, &value)
-        if find_text(&value, &a[2], 2, &found):
-            next_text(&value, &text)
-            if not to_int64(text.at, text.size, &number):
-                return NOT_HERE
-        if (by > 0 and number > INT64_MOST - by) or (by < 0 and number < -INT64_MOST - 1 - by):
-            return NOT_HERE
-        text.at, text.size = digits, number_text(number + by, digits)
+        if find_string(&value, &a[2], 2, &found):
+            next_string(&value, &text)
+            if not to_int64(text.ptr, text.size, &number):
+                return FALLBACK
+        if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
+            return FALLBACK
+        text.ptr, text.size = digits, format_int64(number + by, digits)
         if put_field(made, &a[2], &text) < 0:
-            return NOT_HERE
+            return FALLBACK
         add_number(out, c":", number + by)
         return CHANGED
     if op == HINCRBYFLOAT:
         return add_to_field(engine, a, count, made, out)
     if op == HDEL:
         if count < 3:
-            return NOT_HERE
+            return FALLBACK
         for at in range(2, count):
             view(made, &value)
-            if find_text(&value, &a[at], 2, &found):
-                next_text(&value, &text)
-                splice(made, start_of(made, &found), text_bytes(found.size) + text_bytes(text.size), NULL)
+            if find_string(&value, &a[at], 2, &found):
+                next_string(&value, &text)
+                splice(made, start_of(made, &found), packed_size(found.size) + packed_size(text.size), NULL)
                 made.count -= 2
                 answer += 1
         add_number(out, c":", answer)
-        return CHANGED if answer else SAME
+        return CHANGED if answer else UNCHANGED
     if count < 4 or count & 1 or (op == HSETNX and count != 4):
-        return NOT_HERE
+        return FALLBACK
     if op == HSETNX:
         view(made, &value)
-        if find_text(&value, &a[2], 2, &found):
+        if find_string(&value, &a[2], 2, &found):
             add(out, b":0\r\n", 4)
-            return SAME
+            return UNCHANGED
     while at < count:
         number = put_field(made, &a[at], &a[at + 1])
         if number < 0:
-            return NOT_HERE
+            return FALLBACK
         answer += number
         at += 2
     if op == HMSET:
@@ -103,64 +103,64 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, Making* made,
     return CHANGED
 
 
-cdef int put_field(Making* made, Argument* field, Argument* text) noexcept nogil:
+cdef int put_field(PackedBuilder* made, Argument* field, Argument* text) noexcept nogil:
     """Set a field. Return 1 if it is new, 0 if it existed, or -1 if it does not fit."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found
     view(made, &value)
-    if find_text(&value, field, 2, &found):
-        next_text(&value, &found)
-        return 0 if splice(made, start_of(made, &found), text_bytes(found.size), text) else -1
+    if find_string(&value, field, 2, &found):
+        next_string(&value, &found)
+        return 0 if splice(made, start_of(made, &found), packed_size(found.size), text) else -1
     if not splice(made, made.size, 0, field) or not splice(made, made.size, 0, text):
         return -1
     made.count += 2
     return 1
 
 
-cdef int add_to_field(Engine engine, Argument* a, int count, Making* made, Output* out) except -1:
+cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* made, OutputBuffer* out) except -1:
     """Run ``HINCRBYFLOAT key field number``."""
-    cdef char[FLOATS_ROOM_BYTES] sum
-    cdef Packed value
+    cdef char[FLOAT_BUFFER_BYTES] sum
+    cdef PackedReader value
     cdef Argument found, text
     view(made, &value)
-    text.at, text.size = b"0", 1
-    if find_text(&value, &a[2], 2, &found):
-        next_text(&value, &text)
+    text.ptr, text.size = b"0", 1
+    if find_string(&value, &a[2], 2, &found):
+        next_string(&value, &text)
     if count != 4:
-        return NOT_HERE
-    text.size = add_texts_as_floats(&text, &a[3], sum)
-    text.at = sum
+        return FALLBACK
+    text.size = add_float_strings(&text, &a[3], sum)
+    text.ptr = sum
     if not text.size or put_field(made, &a[2], &text) < 0:
-        return NOT_HERE
-    add_bulk(out, text.at, text.size)
+        return FALLBACK
+    add_bulk(out, text.ptr, text.size)
     return CHANGED
 
 
-cdef bint keep_deadlines(Making* made, Packed* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
+cdef bint keep_deadlines(PackedBuilder* made, PackedReader* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
     """Finish a changed hash that had field TTLs. Return False if it has become too large.
 
     HSET clears the TTL of the fields that it sets. Existing fields keep their order, and new ones follow them.
     """
-    cdef Packed left = before[0], fields
+    cdef PackedReader left = before[0], fields
     cdef Argument field, known, text
     cdef uint32_t count = made.count // 2
     cdef bint expires = False
     # Each deadline is a 9-byte integer, or a single 0 for none (`open_expiring`).
     cdef const uint8_t* next = before.end + (1 if before.count // 2 < 16 else 3)
     cdef const uint8_t* deadline
-    cdef uint8_t* to = <uint8_t*>made.at + made.size
-    cdef uint8_t* head = <uint8_t*>made.at - (3 if made.count < 16 else 5)
+    cdef uint8_t* to = <uint8_t*>made.ptr + made.size
+    cdef uint8_t* head = <uint8_t*>made.ptr - (3 if made.count < 16 else 5)
     if made.size + count * SCORE_BYTES + EXPIRING_HEAD_BYTES > COMPACT_MAX_BYTES:
         return False
     to += put_count(to, count)
     view(made, &fields)
     while fields.count:
-        next_text(&fields, &field)
-        next_text(&fields, &text)
+        next_string(&fields, &field)
+        next_string(&fields, &text)
         deadline = NULL
         while left.count and deadline == NULL:
-            next_text(&left, &known)
-            next_text(&left, &text)
+            next_string(&left, &known)
+            next_string(&left, &text)
             if is_same(&known, &field):
                 deadline = next
             next += 9 if next[0] else 1
@@ -176,7 +176,7 @@ cdef bint keep_deadlines(Making* made, Packed* before, Request* request, Argumen
         return True
     head[0], head[1] = EXPIRING_CODE, ARRAY | 2
     put_count(head + 2, made.count)
-    whole.at, whole.size = <const char*>head, to - head
+    whole.ptr, whole.size = <const char*>head, to - head
     return True
 
 

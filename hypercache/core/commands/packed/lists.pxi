@@ -1,6 +1,6 @@
 # Commands on packed lists.
 
-cdef bint read_list(Engine engine, Request* request, Argument* a, Packed* value, Output* out) except -1:
+cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count
     cdef int64_t first = 0, last = 0, size = value.count, place
     cdef Argument text
@@ -9,104 +9,104 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, Packed* value,
             return False
         add_number(out, c":", size)
     elif op == LINDEX:
-        if count != 3 or not to_int64(a[2].at, a[2].size, &first):
+        if count != 3 or not to_int64(a[2].ptr, a[2].size, &first):
             return False
         if not -size <= first < size:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
             return True
         for place in range((first + size if first < 0 else first) + 1):
-            next_text(value, &text)
-        add_bulk(out, text.at, text.size)
+            next_string(value, &text)
+        add_bulk(out, text.ptr, text.size)
     elif op == LPOS:
         if count != 3:
             return False
-        if find_text(value, &a[2], 1, &text):
+        if find_string(value, &a[2], 1, &text):
             add_number(out, c":", size - value.count - 1)
         else:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
     else:
-        if count != 4 or not to_int64(a[2].at, a[2].size, &first) or not to_int64(a[3].at, a[3].size, &last):
+        if count != 4 or not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
             return False
         bound(&first, &last, size)
         add_number(out, c"*", last - first)
         for place in range(last):
-            next_text(value, &text)
+            next_string(value, &text)
             if place >= first:
-                add_bulk(out, text.at, text.size)
+                add_bulk(out, text.ptr, text.size)
     return True
 
 
-cdef int change_list(Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int change_list(Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at
     cdef int64_t first = 0, last = 0, place
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument text
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
         if count < 3:
-            return NOT_HERE
+            return FALLBACK
         for at in range(2, count):
             if not splice(made, 0 if op in (LPUSH, LPUSHX) else made.size, 0, &a[at]):
-                return NOT_HERE
+                return FALLBACK
             made.count += 1
         add_number(out, c":", made.count)
         return CHANGED
     view(made, &value)
     if op in (LPOP, RPOP):
-        if count == 3 and to_int64(a[2].at, a[2].size, &first) and first >= 0:
-            take_elements(made, first, op == LPOP, out)
-            return CHANGED if first else SAME
+        if count == 3 and to_int64(a[2].ptr, a[2].size, &first) and first >= 0:
+            pop_packed(made, first, op == LPOP, out)
+            return CHANGED if first else UNCHANGED
         if count != 2:
-            return NOT_HERE
-        next_text(&value, &text)
+            return FALLBACK
+        next_string(&value, &text)
         while op == RPOP and value.count:
-            next_text(&value, &text)
-        add_bulk(out, text.at, text.size)
-        splice(made, start_of(made, &text), text_bytes(text.size), NULL)
+            next_string(&value, &text)
+        add_bulk(out, text.ptr, text.size)
+        splice(made, start_of(made, &text), packed_size(text.size), NULL)
         made.count -= 1
         return CHANGED
     if op == LINSERT:
         return insert(a, count, made, &value, out)
-    if count != 4 or not to_int64(a[2].at, a[2].size, &first):
-        return NOT_HERE
+    if count != 4 or not to_int64(a[2].ptr, a[2].size, &first):
+        return FALLBACK
     if op == LREM:
         return drop(&a[3], first, made, &value, out)
     if op == LSET:
         if not -<int64_t>value.count <= first < <int64_t>value.count:
-            return NOT_HERE
+            return FALLBACK
         for place in range((first + value.count if first < 0 else first) + 1):
-            next_text(&value, &text)
-        if not splice(made, start_of(made, &text), text_bytes(text.size), &a[3]):
-            return NOT_HERE
+            next_string(&value, &text)
+        if not splice(made, start_of(made, &text), packed_size(text.size), &a[3]):
+            return FALLBACK
     else:
-        if not to_int64(a[3].at, a[3].size, &last):
-            return NOT_HERE
+        if not to_int64(a[3].ptr, a[3].size, &last):
+            return FALLBACK
         trim(made, &value, first, last)
     add(out, b"+OK\r\n", 5)
     return CHANGED
 
 
-cdef int insert(Argument* a, int count, Making* made, Packed* value, Output* out) except -1:
+cdef int insert(Argument* a, int count, PackedBuilder* made, PackedReader* value, OutputBuffer* out) except -1:
     """Run ``LINSERT key BEFORE|AFTER pivot element``."""
     cdef Argument found
     cdef bint before = is_word(&a[2], b"BEFORE", 6)
     if count != 5 or not (before or is_word(&a[2], b"AFTER", 5)):
-        return NOT_HERE
-    if not find_text(value, &a[3], 1, &found):
+        return FALLBACK
+    if not find_string(value, &a[3], 1, &found):
         add(out, b":-1\r\n", 5)
-        return SAME
-    if not splice(made, start_of(made, &found) + (0 if before else text_bytes(found.size)), 0, &a[4]):
-        return NOT_HERE
+        return UNCHANGED
+    if not splice(made, start_of(made, &found) + (0 if before else packed_size(found.size)), 0, &a[4]):
+        return FALLBACK
     made.count += 1
     add_number(out, c":", made.count)
     return CHANGED
 
 
-cdef int drop(Argument* wanted, int64_t most, Making* made, Packed* value, Output* out) except -1:
+cdef int drop(Argument* wanted, int64_t most, PackedBuilder* made, PackedReader* value, OutputBuffer* out) except -1:
     """Remove a number of occurrences of an element, from the head or, if it is negative, from the tail. 0 removes all."""
-    cdef Packed left = value[0]
+    cdef PackedReader left = value[0]
     cdef Argument found
     cdef int64_t there = 0, skipped = 0, gone = 0
-    while find_text(&left, wanted, 1, &found):
+    while find_string(&left, wanted, 1, &found):
         there += 1
     if most < 0:
         skipped = max(<int64_t>0, there + most)
@@ -115,15 +115,15 @@ cdef int drop(Argument* wanted, int64_t most, Making* made, Packed* value, Outpu
     while skipped + gone < there:
         view(made, &left)
         for _ in range(skipped + 1):
-            find_text(&left, wanted, 1, &found)
-        splice(made, start_of(made, &found), text_bytes(found.size), NULL)
+            find_string(&left, wanted, 1, &found)
+        splice(made, start_of(made, &found), packed_size(found.size), NULL)
         made.count -= 1
         gone += 1
     add_number(out, c":", gone)
-    return CHANGED if gone else SAME
+    return CHANGED if gone else UNCHANGED
 
 
-cdef void trim(Making* made, Packed* value, int64_t first, int64_t last) noexcept nogil:
+cdef void trim(PackedBuilder* made, PackedReader* value, int64_t first, int64_t last) noexcept nogil:
     """Keep only the elements in a range."""
     cdef size_t begin = 0, end = 0
     cdef int64_t place
@@ -131,27 +131,27 @@ cdef void trim(Making* made, Packed* value, int64_t first, int64_t last) noexcep
     bound(&first, &last, value.count)
     for place in range(last):
         if place == first:
-            begin = <const char*>value.at - made.at
-        next_text(value, &text)
-    end = <const char*>value.at - made.at if last else 0
+            begin = <const char*>value.ptr - made.ptr
+        next_string(value, &text)
+    end = <const char*>value.ptr - made.ptr if last else 0
     made.size = end - begin
     made.count = <uint32_t>(last - first)
-    memmove(made.at, made.at + begin, made.size)
+    memmove(made.ptr, made.ptr + begin, made.size)
 
 
-cdef int take_elements(Making* made, int64_t wanted, bint left, Output* out) except -1:
+cdef int pop_packed(PackedBuilder* made, int64_t wanted, bint left, OutputBuffer* out) except -1:
     """Pop up to `wanted` elements from one end and reply with them, outermost first."""
     cdef Argument[MEMBERS_MAX_COUNT] elements
-    cdef Packed value
+    cdef PackedReader value
     cdef int count = 0, taken, at
     view(made, &value)
     while value.count:
-        next_text(&value, &elements[count])
+        next_string(&value, &elements[count])
         count += 1
     taken = <int>min(<int64_t>count, wanted)
     add_number(out, c"*", taken)
     for at in range(taken):
-        add_bulk(out, elements[at if left else count - 1 - at].at, elements[at if left else count - 1 - at].size)
+        add_bulk(out, elements[at if left else count - 1 - at].ptr, elements[at if left else count - 1 - at].size)
     if taken == count:
         made.size = 0
     elif not left:
@@ -162,7 +162,7 @@ cdef int take_elements(Making* made, int64_t wanted, bint left, Output* out) exc
     return 0
 
 
-cdef bint run_on_lists(Engine engine, Request* request, Argument* a, Output* out) except -1:
+cdef bint run_on_lists(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several lists. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count, first = 1
     cdef int64_t keys = 0, wanted = 1
@@ -183,7 +183,7 @@ cdef bint run_on_lists(Engine engine, Request* request, Argument* a, Output* out
         first = 2
         if not is_timeout(&a[1]):
             return False
-    if not to_int64(a[first].at, a[first].size, &keys) or not 0 < keys < count - first - 1:
+    if not to_int64(a[first].ptr, a[first].size, &keys) or not 0 < keys < count - first - 1:
         return False
     count -= first + <int>keys + 1
     if not is_side(&a[first + keys + 1], &from_left) or count not in (1, 3):
@@ -191,7 +191,7 @@ cdef bint run_on_lists(Engine engine, Request* request, Argument* a, Output* out
     if count == 3:
         if not is_word(&a[first + keys + 2], b"COUNT", 5):
             return False
-        if not to_int64(a[first + keys + 3].at, a[first + keys + 3].size, &wanted) or wanted < 1:
+        if not to_int64(a[first + keys + 3].ptr, a[first + keys + 3].size, &wanted) or wanted < 1:
             return False
     return pop_first(engine, &a[first + 1], <int>keys, wanted, from_left, op == LMPOP, out)
 
@@ -204,18 +204,18 @@ cdef bint is_side(Argument* word, bint* left) noexcept nogil:
 cdef bint is_timeout(Argument* seconds) noexcept nogil:
     """Return True if an argument is certainly a valid timeout."""
     cdef int64_t number = 0
-    return to_int64(seconds.at, seconds.size, &number) and 0 <= number < 1 << 30
+    return to_int64(seconds.ptr, seconds.size, &number) and 0 <= number < 1 << 30
 
 
-cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint answers_nothing, Output* out) except -1:
+cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint answers_nothing, OutputBuffer* out) except -1:
     """Pop from the first non-empty list. If `wanted` is 0, pop one element and do not wrap it in an array."""
-    cdef Found found
-    cdef Packed value
-    cdef Making made
+    cdef KeyLookup found
+    cdef PackedReader value
+    cdef PackedBuilder made
     cdef int at
     cdef size_t head
     for at in range(count):
-        if not look(engine, &keys[at], &found):
+        if not lookup_key(engine, &keys[at], &found):
             return False
         if found.record != NULL:
             break
@@ -230,68 +230,68 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
             add(out, b"*-1\r\n", 5)
         return True
     if found.record.value_size == OBJECT:
-        if not pop_long_first(engine, &found, wanted, left, out):
+        if not pop_large_first(engine, &found, wanted, left, out):
             return False
         engine.table.misses += at
         engine.table.hits += 1
         return True
-    if not open_record(found.record, LIST_CODE, &value) or (value.count <= max(wanted, 1) and not may_remove(engine)):
+    if not open_record(found.record, LIST_CODE, &value) or (value.count <= max(wanted, 1) and not can_delete(engine)):
         return False
     engine.table.misses += at
     engine.table.hits += 1
     begin_with(&made, engine.core.scratch, &value)
     add(out, b"*2\r\n", 4)
-    add_bulk(out, keys[at].at, keys[at].size)
+    add_bulk(out, keys[at].ptr, keys[at].size)
     head = out.size
-    take_elements(&made, max(wanted, 1), left, out)
+    pop_packed(&made, max(wanted, 1), left, out)
     if not wanted:
         # Remove the array header.
         out.size -= 4
-        memmove(out.at + head, out.at + head + 4, out.size - head)
-    put_back(engine, &found, &made, LIST_CODE)
+        memmove(out.ptr + head, out.ptr + head + 4, out.size - head)
+    store_packed(engine, &found, &made, LIST_CODE)
     return True
 
 
-cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left, bint answers_nothing, Output* out) except -1:
+cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left, bint answers_nothing, OutputBuffer* out) except -1:
     """Pop an element from one list and push it onto another list or the same one."""
-    cdef Found source, target
-    cdef Packed value, other
-    cdef Making rest, made
+    cdef KeyLookup source, target
+    cdef PackedReader value, other
+    cdef PackedBuilder rest, made
     cdef Argument element
     cdef bint same
-    if not look(engine, &a[1], &source) or not look(engine, &a[2], &target) or is_awaited(engine, &a[2]):
+    if not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target) or has_blocked_client(engine, &a[2]):
         return False
     if source.record == NULL:
         if answers_nothing:
             engine.table.misses += 1
-            engine.answer_nil(out)
+            engine.reply_nil(out)
         return answers_nothing
     if source.record.value_size == OBJECT or (target.record != NULL and target.record.value_size == OBJECT):
-        return move_long_element(engine, &source, &target, from_left, to_left, out)
+        return move_large_element(engine, &source, &target, from_left, to_left, out)
     same = source.record == target.record
-    if not open_record(source.record, LIST_CODE, &value) or (value.count == 1 and not same and not may_remove(engine)):
+    if not open_record(source.record, LIST_CODE, &value) or (value.count == 1 and not same and not can_delete(engine)):
         return False
     begin_with(&rest, engine.core.scratch, &value)
-    next_text(&value, &element)
+    next_string(&value, &element)
     while value.count and not from_left:
-        next_text(&value, &element)
-    splice(&rest, 0 if from_left else rest.size - text_bytes(element.size), text_bytes(element.size), NULL)
+        next_string(&value, &element)
+    splice(&rest, 0 if from_left else rest.size - packed_size(element.size), packed_size(element.size), NULL)
     rest.count -= 1
     if same:
         made = rest
     elif target.record == NULL:
-        begin_empty(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES)
+        begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
     elif open_record(target.record, LIST_CODE, &other):
-        begin_with(&made, engine.core.scratch + 2 * COMPACT_ROOM_BYTES, &other)
+        begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
     else:
         return False
     made.count += 1
     if not splice(&made, 0 if to_left else made.size, 0, &element) or not fits(&made, LIST_CODE):
         return False
-    add_bulk(out, element.at, element.size)
+    add_bulk(out, element.ptr, element.size)
     engine.table.hits += 1
     if not same:
-        engine.count_look(target.record)
-        put_back(engine, &source, &rest, LIST_CODE)
-    put_back(engine, &target, &made, LIST_CODE)
+        engine.count_lookup(target.record)
+        store_packed(engine, &source, &rest, LIST_CODE)
+    store_packed(engine, &target, &made, LIST_CODE)
     return True

@@ -1,8 +1,8 @@
 # Commands on one packed set.
 
-cdef bint read_set(Engine engine, Request* request, Argument* a, Packed* all, Output* out) except -1:
+cdef bint read_set(Engine engine, Request* request, Argument* a, PackedReader* all, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at
-    cdef Packed value = all[0]
+    cdef PackedReader value = all[0]
     cdef Argument text
     if op == SMISMEMBER:
         if count < 3:
@@ -10,77 +10,77 @@ cdef bint read_set(Engine engine, Request* request, Argument* a, Packed* all, Ou
         add_number(out, c"*", count - 2)
         for at in range(2, count):
             value = all[0]
-            add_number(out, c":", find_text(&value, &a[at], 1, &text))
+            add_number(out, c":", find_string(&value, &a[at], 1, &text))
         return True
     if op == SSCAN:
-        return answer_scan(request, a, &value, 1, out)
+        return scan_packed(request, a, &value, 1, out)
     if op == SRANDMEMBER:
-        return answer_any(engine, request, a, &value, 1, out)
+        return reply_random_members(engine, request, a, &value, 1, out)
     if count != (3 if op == SISMEMBER else 2):
         return False
     if op == SISMEMBER:
-        add_number(out, c":", find_text(&value, &a[2], 1, &text))
+        add_number(out, c":", find_string(&value, &a[2], 1, &text))
     elif op == SCARD:
         add_number(out, c":", value.count)
-    elif any_word(&value):
+    elif has_non_integer(&value):
         add_number(out, c"~" if engine.resp3 else c"*", value.count)
-        add_texts(out, &value)
+        add_strings(out, &value)
     else:
-        answer_set(engine, &value, out)
+        reply_intset(engine, &value, out)
     return True
 
 
-cdef bint any_word(Packed* value) noexcept nogil:
+cdef bint has_non_integer(PackedReader* value) noexcept nogil:
     """Return whether a set has a non-integer member."""
-    cdef Packed left = value[0]
+    cdef PackedReader left = value[0]
     cdef Argument text
     cdef int64_t number
     while left.count:
-        next_text(&left, &text)
-        if not to_int64(text.at, text.size, &number):
+        next_string(&left, &text)
+        if not to_int64(text.ptr, text.size, &number):
             return True
     return False
 
 
-cdef int change_set(Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int change_set(Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     cdef int at
     cdef int64_t number, answer = 0
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found
     if request.count < 3:
-        return NOT_HERE
+        return FALLBACK
     for at in range(2, request.count):
         view(made, &value)
-        if find_text(&value, &a[at], 1, &found) == (request.op == SADD):
+        if find_string(&value, &a[at], 1, &found) == (request.op == SADD):
             continue
         if request.op == SADD:
             if not splice(made, made.size, 0, &a[at]):
-                return NOT_HERE
+                return FALLBACK
             made.count += 1
         else:
-            take_from_set(made, &value, &found)
+            remove_from_set(made, &value, &found)
             view(made, &value)
-            if not to_int64(a[at].at, a[at].size, &number) and made.count and not any_word(&value):
+            if not to_int64(a[at].ptr, a[at].size, &number) and made.count and not has_non_integer(&value):
                 # Only integers remain, and a packed set cannot record that it is not an intset.
-                return NOT_HERE
+                return FALLBACK
         answer += 1
     add_number(out, c":", answer)
-    return CHANGED if answer else SAME
+    return CHANGED if answer else UNCHANGED
 
 
-cdef void take_from_set(Making* made, Packed* left, Argument* found) noexcept nogil:
+cdef void remove_from_set(PackedBuilder* made, PackedReader* left, Argument* found) noexcept nogil:
     """Remove the member just read. The last member takes its position, as in `hypercache.values.members.Members`."""
-    cdef char[COMPACT_ROOM_BYTES] room
+    cdef char[COMPACT_BUFFER_BYTES] room
     cdef Argument last
     cdef size_t place = start_of(made, found)
-    last.at = NULL
+    last.ptr = NULL
     while left.count:
-        next_text(left, &last)
+        next_string(left, &last)
     made.count -= 1
-    if last.at == NULL:
-        splice(made, place, text_bytes(found.size), NULL)
+    if last.ptr == NULL:
+        splice(made, place, packed_size(found.size), NULL)
         return
-    memcpy(room, last.at, last.size)
-    last.at = room
-    made.size -= text_bytes(last.size)
-    splice(made, place, text_bytes(found.size), &last)
+    memcpy(room, last.ptr, last.size)
+    last.ptr = room
+    made.size -= packed_size(last.size)
+    splice(made, place, packed_size(found.size), &last)

@@ -12,35 +12,35 @@ cdef enum:
 assert COMPACT_MAX_COUNT <= MEMBERS_MAX_COUNT
 
 # Below this, every integer is an exact double and is formatted with all its digits.
-cdef double SCORE_MOST = 1e15
+cdef double INTEGRAL_SCORE_MAX = 1e15
 cdef double[16] TENS
 for _place in range(16):
     TENS[_place] = 10.0**_place
 
 
-cdef inline bint is_whole(double score) noexcept nogil:
+cdef inline bint is_integral(double score) noexcept nogil:
     """Return whether a score is formatted as an integer."""
-    return -SCORE_MOST < score < SCORE_MOST and <double><int64_t>score == score and (score != 0 or not signbit(score))
+    return -INTEGRAL_SCORE_MAX < score < INTEGRAL_SCORE_MAX and <double><int64_t>score == score and (score != 0 or not signbit(score))
 
 
-cdef int add_score(double score, Output* out) except -1:
+cdef int add_score(double score, OutputBuffer* out) except -1:
     """Add a score as a bulk string."""
     cdef char[NUMBER_MAX_BYTES] digits
     cdef char* text
-    if is_whole(score):
-        return add_bulk(out, digits, number_text(<int64_t>score, digits))
+    if is_integral(score):
+        return add_bulk(out, digits, format_int64(<int64_t>score, digits))
     text = PyOS_double_to_string(score, c"g", 17, 0, NULL)
     add_bulk(out, text, strlen(text))
     PyMem_Free(text)
     return 0
 
 
-cdef int answer_score(Engine engine, double score, Output* out) except -1:
+cdef int reply_score(Engine engine, double score, OutputBuffer* out) except -1:
     """Reply with a score: a bulk string in RESP2, a double in RESP3."""
     cdef char* text
     if not engine.resp3:
         return add_score(score, out)
-    if is_whole(score):
+    if is_integral(score):
         return add_number(out, c",", <int64_t>score)
     text = PyOS_double_to_string(score, c"g", 17, 0, NULL)
     add(out, b",", 1)
@@ -83,26 +83,26 @@ cdef bint to_score(const char* text, size_t size, double* score) except -1:
     return True
 
 
-cdef int load_members(Packed* value, Member* members) noexcept nogil:
+cdef int load_members(PackedReader* value, Member* members) noexcept nogil:
     """Read all members of a packed sorted set in ascending order. Return their number."""
     cdef int count = 0
     while value.count:
-        next_text(value, &members[count].text)
+        next_string(value, &members[count].string)
         members[count].score = next_score(value)
         count += 1
     return count
 
 
-cdef int place_of_member(Member* members, int count, Argument* wanted) noexcept nogil:
+cdef int member_index(Member* members, int count, Argument* wanted) noexcept nogil:
     """Return a member's index, or -1 if it is absent."""
     cdef int place
     for place in range(count):
-        if is_same(&members[place].text, wanted):
+        if is_same(&members[place].string, wanted):
             return place
     return -1
 
 
-cdef bint read_zset(Engine engine, Request* request, Argument* a, Packed* value, Output* out) except -1:
+cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, size, at, place, matching = 0
     cdef int64_t wanted = 0
     cdef Argument pattern
@@ -121,19 +121,19 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, Packed* value,
             return False
         add_number(out, c"*", count - 2)
         for at in range(2, count):
-            place = place_of_member(members, size, &a[at])
+            place = member_index(members, size, &a[at])
             if place < 0:
-                engine.answer_nil(out)
+                engine.reply_nil(out)
             else:
-                answer_score(engine, members[place].score, out)
+                reply_score(engine, members[place].score, out)
     elif op in (ZSCORE, ZRANK, ZREVRANK):
         if count != 3:
             return False
-        place = place_of_member(members, size, &a[2])
+        place = member_index(members, size, &a[2])
         if place < 0:
-            engine.answer_nil(out)
+            engine.reply_nil(out)
         elif op == ZSCORE:
-            answer_score(engine, members[place].score, out)
+            reply_score(engine, members[place].score, out)
         else:
             add_number(out, c":", place if op == ZRANK else size - 1 - place)
     elif op == ZCOUNT:
@@ -145,98 +145,98 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, Packed* value,
             return False
         add_number(out, c":", span.end - span.begin)
     elif op in (GEOPOS, GEOHASH, GEODIST):
-        return answer_places(engine, request, a, members, size, out)
+        return reply_locations(engine, request, a, members, size, out)
     elif op == ZSCAN:
-        if a[2].size != 1 or a[2].at[0] != c"0" or not read_scan(request, a, &wanted, &pattern):
+        if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &wanted, &pattern):
             return False
         for at in range(size):
-            matching += pattern.at == NULL or is_match(&pattern, &members[at].text)
+            matching += pattern.ptr == NULL or is_match(&pattern, &members[at].string)
         add(out, b"*2\r\n$1\r\n0\r\n", 11)
         add_number(out, c"*", 2 * matching)
         for at in range(size):
-            if pattern.at == NULL or is_match(&pattern, &members[at].text):
-                add_bulk(out, members[at].text.at, members[at].text.size)
+            if pattern.ptr == NULL or is_match(&pattern, &members[at].string):
+                add_bulk(out, members[at].string.ptr, members[at].string.size)
                 add_score(members[at].score, out)
     else:
-        return answer_range(engine, request, a, &ranked, out)
+        return reply_range(engine, request, a, &ranked, out)
     return True
 
 
-cdef int change_zset(Engine engine, Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, at, size
     cdef int64_t answer = 0
     cdef double score = 0, before = 0
-    cdef Packed value
+    cdef PackedReader value
     cdef Member[MEMBERS_MAX_COUNT] members
     cdef Ranked ranked
     cdef Span span
     if op == ZADD:
         return add_members(engine, request, a, made, out)
     if op == GEOADD:
-        return add_places(engine, request, a, made, out)
+        return run_geoadd(engine, request, a, made, out)
     if op == ZREM:
         if count < 3:
-            return NOT_HERE
+            return FALLBACK
         for at in range(2, count):
-            answer += take_member(made, &a[at], &before)
+            answer += remove_member(made, &a[at], &before)
         add_number(out, c":", answer)
-        return CHANGED if answer else SAME
+        return CHANGED if answer else UNCHANGED
     if op == ZINCRBY:
-        if count != 4 or not to_score(a[2].at, a[2].size, &score):
-            return NOT_HERE
-        if take_member(made, &a[3], &before):
+        if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
+            return FALLBACK
+        if remove_member(made, &a[3], &before):
             score += before
         if not put_member(made, &a[3], score):
-            return NOT_HERE
-        answer_score(engine, score, out)
+            return FALLBACK
+        reply_score(engine, score, out)
         return CHANGED
     view(made, &value)
     size = load_members(&value, members)
     ranked.members, ranked.count, ranked.order = members, size, NULL
     if op in (ZPOPMIN, ZPOPMAX):
         if count != 2:
-            return NOT_HERE
+            return FALLBACK
         span.begin = 0 if op == ZPOPMIN else size - 1
         span.end = span.begin + 1
         add(out, b"*2\r\n", 4)
-        add_bulk(out, members[span.begin].text.at, members[span.begin].text.size)
-        answer_score(engine, members[span.begin].score, out)
+        add_bulk(out, members[span.begin].string.ptr, members[span.begin].string.size)
+        reply_score(engine, members[span.begin].score, out)
     else:
         if count != 4:
-            return NOT_HERE
+            return FALLBACK
         if op == ZREMRANGEBYSCORE:
             if not by_score(&a[2], &a[3], &ranked, &span):
-                return NOT_HERE
+                return FALLBACK
         elif op == ZREMRANGEBYLEX:
             if not by_member(&a[2], &a[3], &ranked, &span):
-                return NOT_HERE
+                return FALLBACK
         elif not by_rank(&a[2], &a[3], size, &span):
-            return NOT_HERE
+            return FALLBACK
         add_number(out, c":", span.end - span.begin)
     if span.begin == span.end:
-        return SAME
+        return UNCHANGED
     cut_members(made, members, &span)
     return CHANGED
 
 
-cdef void cut_members(Making* made, Member* members, Span* span) noexcept nogil:
+cdef void cut_members(PackedBuilder* made, Member* members, Span* span) noexcept nogil:
     """Remove a non-empty range of members."""
-    cdef Argument* last = &members[span.end - 1].text
-    cdef size_t begin = start_of(made, &members[span.begin].text)
-    splice(made, begin, last.at - made.at + last.size + SCORE_BYTES - begin, NULL)
+    cdef Argument* last = &members[span.end - 1].string
+    cdef size_t begin = start_of(made, &members[span.begin].string)
+    splice(made, begin, last.ptr - made.ptr + last.size + SCORE_BYTES - begin, NULL)
     made.count -= 2 * <uint32_t>(span.end - span.begin)
 
 
-cdef struct Adding:
+cdef struct ZaddOptions:
     # The options of ZADD, and the index of its first score.
     bint new_only, old_only, greater, less, counts_changed, sums
-    int at
+    int first_score
 
 
-cdef bint read_adding(Request* request, Argument* a, Adding* adding) noexcept nogil:
+cdef bint parse_zadd(Request* request, Argument* a, ZaddOptions* adding) noexcept nogil:
     """Parse the options of ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``. Return False to fall back to Python."""
     cdef int count = request.count, at = 2
-    memset(adding, 0, sizeof(Adding))
+    memset(adding, 0, sizeof(ZaddOptions))
     while at < count:
         if is_word(&a[at], b"NX", 2):
             adding.new_only = True
@@ -253,91 +253,91 @@ cdef bint read_adding(Request* request, Argument* a, Adding* adding) noexcept no
         else:
             break
         at += 1
-    adding.at = at
+    adding.first_score = at
     if at >= count or (count - at) & 1 or adding.new_only + adding.old_only > 1:
         return False
     return adding.new_only + adding.greater + adding.less <= 1 and not (adding.sums and count - at > 2)
 
 
-cdef inline bint is_wanted(Adding* adding, double score, double before) noexcept nogil:
+cdef inline bint allows_update(ZaddOptions* adding, double score, double before) noexcept nogil:
     """Return whether the options allow updating an existing member's score."""
     return not adding.new_only and not (adding.less and score >= before) and not (adding.greater and score <= before)
 
 
-cdef int add_members(Engine engine, Request* request, Argument* a, Making* made, Output* out) except -1:
+cdef int add_members(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
     """Run ``ZADD``."""
     cdef int count = request.count, at
     cdef bint there, is_set = False
     cdef int64_t added = 0, updated = 0
     cdef double score = 0, before = 0
-    cdef Adding adding
-    if not read_adding(request, a, &adding):
-        return NOT_HERE
-    for at in range(adding.at, count, 2):
-        if not to_score(a[at].at, a[at].size, &score):
-            return NOT_HERE
+    cdef ZaddOptions adding
+    if not parse_zadd(request, a, &adding):
+        return FALLBACK
+    for at in range(adding.first_score, count, 2):
+        if not to_score(a[at].ptr, a[at].size, &score):
+            return FALLBACK
         there = find_score(made, &a[at + 1], &before)
         if adding.sums and there:
             score += before
             if score != score:
-                return NOT_HERE
-        is_set = is_wanted(&adding, score, before) if there else not adding.old_only
+                return FALLBACK
+        is_set = allows_update(&adding, score, before) if there else not adding.old_only
         if not is_set or (there and score == before):
             continue
         if there:
-            take_member(made, &a[at + 1], &before)
+            remove_member(made, &a[at + 1], &before)
             updated += 1
         else:
             added += 1
         if not put_member(made, &a[at + 1], score):
-            return NOT_HERE
-    answer_added(engine, &adding, score, is_set, added, updated, out)
-    return CHANGED if added + updated else SAME
+            return FALLBACK
+    reply_zadd(engine, &adding, score, is_set, added, updated, out)
+    return CHANGED if added + updated else UNCHANGED
 
 
-cdef int answer_added(
-    Engine engine, Adding* adding, double score, bint is_set, int64_t added, int64_t updated, Output* out
+cdef int reply_zadd(
+    Engine engine, ZaddOptions* adding, double score, bint is_set, int64_t added, int64_t updated, OutputBuffer* out
 ) except -1:
     if not adding.sums:
         add_number(out, c":", added + updated if adding.counts_changed else added)
     elif is_set:
-        answer_score(engine, score, out)
+        reply_score(engine, score, out)
     else:
-        engine.answer_nil(out)
+        engine.reply_nil(out)
     return 0
 
 
-cdef bint find_score(Making* made, Argument* member, double* score) noexcept nogil:
+cdef bint find_score(PackedBuilder* made, Argument* member, double* score) noexcept nogil:
     """Find a member's score. Return False if it is absent."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found
     view(made, &value)
     while value.count:
-        next_text(&value, &found)
+        next_string(&value, &found)
         score[0] = next_score(&value)
         if is_same(&found, member):
             return True
     return False
 
 
-cdef bint take_member(Making* made, Argument* member, double* score) noexcept nogil:
+cdef bint remove_member(PackedBuilder* made, Argument* member, double* score) noexcept nogil:
     """Remove a member. Return False if it is absent."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found
     view(made, &value)
     while value.count:
-        next_text(&value, &found)
+        next_string(&value, &found)
         score[0] = next_score(&value)
         if is_same(&found, member):
-            splice(made, start_of(made, &found), text_bytes(found.size) + SCORE_BYTES, NULL)
+            splice(made, start_of(made, &found), packed_size(found.size) + SCORE_BYTES, NULL)
             made.count -= 2
             return True
     return False
 
 
-cdef bint put_member(Making* made, Argument* member, double score) noexcept nogil:
+cdef bint put_member(PackedBuilder* made, Argument* member, double score) noexcept nogil:
     """Insert a new member in order. Return False if it does not fit."""
-    cdef Packed value
+    cdef PackedReader value
     cdef Argument found
     cdef double other
     cdef size_t at = 0
@@ -345,15 +345,15 @@ cdef bint put_member(Making* made, Argument* member, double score) noexcept nogi
         return False
     view(made, &value)
     while value.count:
-        next_text(&value, &found)
+        next_string(&value, &found)
         other = next_score(&value)
         if other > score or (other == score and comes_before(member, &found)):
             break
-        at = <const char*>value.at - made.at
+        at = <const char*>value.ptr - made.ptr
     made.count += 2
     return splice(made, at, 0, member, &score)
 
 
 cdef inline bint comes_before(Argument* a, Argument* b) noexcept nogil:
-    cdef int order = memcmp(a.at, b.at, min(a.size, b.size))
+    cdef int order = memcmp(a.ptr, b.ptr, min(a.size, b.size))
     return order < 0 or (order == 0 and a.size < b.size)
