@@ -227,7 +227,7 @@ class LocalPersistence:
             timer=self._timer,
             now_hlc=self._clock_hlc,
             number=recovery.next_number,
-            in_script=lambda: self._changes.halfway(),
+            in_script=lambda: self._changes.script_suspended(),
             log=self._log,
             segments=self._segments,
             manifest=self._manifest,
