@@ -112,15 +112,15 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
 
 cdef bint patch(Engine engine, StringLookup* text, size_t place, Argument* piece, OutputBuffer* out) except -1:
     """Overwrite part of a string, padding with zeros if needed. Reply with the new length unless `out` is NULL."""
-    cdef char* room = engine.core.scratch
+    cdef char* buffer = engine.core.scratch
     cdef Argument value
-    value.ptr, value.size = room, max(text.size, place + piece.size)
+    value.ptr, value.size = buffer, max(text.size, place + piece.size)
     if value.size >= AMENDED_VALUE_BYTES or value.size > <size_t>engine.reader.length_max:
         return False
     if text.size:
-        memcpy(room, text.ptr, text.size)
-    memset(room + text.size, 0, value.size - text.size)
-    memcpy(room + place, piece.ptr, piece.size)
+        memcpy(buffer, text.ptr, text.size)
+    memset(buffer + text.size, 0, value.size - text.size)
+    memcpy(buffer + place, piece.ptr, piece.size)
     if out != NULL:
         add_number(out, c":", value.size)
     engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
@@ -132,8 +132,8 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
     cdef StringLookup[SOURCES_MAX_COUNT] texts
     cdef KeyLookup target
     cdef Argument value
-    cdef uint8_t* room = <uint8_t*>engine.core.scratch
-    cdef int how, at
+    cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
+    cdef int how, i
     count -= 3
     if is_word(&a[1], b"AND", 3):
         how = 0
@@ -147,23 +147,23 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
         return False
     if not 0 < count <= SOURCES_MAX_COUNT or not lookup_key(engine, &a[2], &target) or has_blocked_client(engine, &a[2]):
         return False
-    value.ptr, value.size = <const char*>room, 0
-    for at in range(count):
-        if not lookup_string(engine, &a[3 + at], &texts[at]):
+    value.ptr, value.size = <const char*>buffer, 0
+    for i in range(count):
+        if not lookup_string(engine, &a[3 + i], &texts[i]):
             return False
-        value.size = max(value.size, texts[at].size)
+        value.size = max(value.size, texts[i].size)
     if not value.size and target.record != NULL and not can_delete(engine):
         return False
-    for at in range(count):
-        count_read(engine, &texts[at].found)
-        if at or how == 3:
-            hc_combine(how, room, texts[at].ptr, texts[at].size)
+    for i in range(count):
+        count_read(engine, &texts[i].found)
+        if i or how == 3:
+            hc_combine(how, buffer, texts[i].ptr, texts[i].size)
             if how == 0:
-                memset(room + texts[at].size, 0, value.size - texts[at].size)
+                memset(buffer + texts[i].size, 0, value.size - texts[i].size)
         else:
             if texts[0].size:
-                memcpy(room, texts[0].ptr, texts[0].size)
-            memset(room + texts[0].size, 0, value.size - texts[0].size)
+                memcpy(buffer, texts[0].ptr, texts[0].size)
+            memset(buffer + texts[0].size, 0, value.size - texts[0].size)
     add_number(out, c":", value.size)
     if value.size:
         engine.set(&a[2], &value, 0, target.slot, target.hashed)
@@ -174,17 +174,17 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
 
 # BITFIELD
 
-cdef bint read_field(Argument* kind, Argument* place, Field* field) noexcept nogil:
+cdef bint read_field(Argument* kind, Argument* index, Field* field) noexcept nogil:
     """Parse a field's type and offset. Return False if either is unusual."""
     cdef int64_t number = 0
-    cdef bint multiplied = place.size > 1 and place.ptr[0] == c"#"
+    cdef bint multiplied = index.size > 1 and index.ptr[0] == c"#"
     field.signed = kind.size > 1 and kind.ptr[0] == c"i"
     if kind.size < 2 or not (field.signed or kind.ptr[0] == c"u") or not to_int64(kind.ptr + 1, kind.size - 1, &number):
         return False
     if not 0 < number <= (64 if field.signed else 63):
         return False
     field.width = <int>number
-    if not to_int64(place.ptr + multiplied, place.size - multiplied, &number) or not 0 <= number < 8 * AMENDED_VALUE_BYTES:
+    if not to_int64(index.ptr + multiplied, index.size - multiplied, &number) or not 0 <= number < 8 * AMENDED_VALUE_BYTES:
         return False
     field.offset = <size_t>number * (field.width if multiplied else 1)
     return field.offset + 64 < 8 * AMENDED_VALUE_BYTES
@@ -211,52 +211,52 @@ cdef inline Wide wrap_to_field(Field* field, Wide number) noexcept nogil:
 cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* text, OutputBuffer* out) except -1:
     cdef Field[FIELDS_MAX_COUNT] fields
     cdef Field* field
-    cdef uint8_t* room = <uint8_t*>engine.core.scratch
+    cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
     cdef Overflow overflow = WRAPS
     cdef Argument value
-    cdef int at = 2, steps = 0, place
+    cdef int i = 2, steps = 0, index
     cdef size_t size = text.size, bit
     cdef bint writes = False, changed
     cdef Wide old, number, lowest, highest
-    while at < count:
-        if steps == FIELDS_MAX_COUNT or at + 1 == count:
+    while i < count:
+        if steps == FIELDS_MAX_COUNT or i + 1 == count:
             return False
         field = &fields[steps]
-        if is_word(&a[at], b"OVERFLOW", 8):
-            if is_word(&a[at + 1], b"WRAP", 4):
+        if is_word(&a[i], b"OVERFLOW", 8):
+            if is_word(&a[i + 1], b"WRAP", 4):
                 overflow = WRAPS
-            elif is_word(&a[at + 1], b"SAT", 3):
+            elif is_word(&a[i + 1], b"SAT", 3):
                 overflow = SATURATES
-            elif is_word(&a[at + 1], b"FAIL", 4):
+            elif is_word(&a[i + 1], b"FAIL", 4):
                 overflow = FAILS
             else:
                 return False
-            at += 2
+            i += 2
             continue
-        field.step = GET if is_word(&a[at], b"GET", 3) else SET if is_word(&a[at], b"SET", 3) else INCRBY
-        if field.step == INCRBY and not is_word(&a[at], b"INCRBY", 6):
+        field.step = GET if is_word(&a[i], b"GET", 3) else SET if is_word(&a[i], b"SET", 3) else INCRBY
+        if field.step == INCRBY and not is_word(&a[i], b"INCRBY", 6):
             return False
-        if at + (2 if field.step == GET else 3) >= count or not read_field(&a[at + 1], &a[at + 2], field):
+        if i + (2 if field.step == GET else 3) >= count or not read_field(&a[i + 1], &a[i + 2], field):
             return False
         field.overflow = overflow
         steps += 1
-        at += 3
+        i += 3
         if field.step != GET:
-            if not may_write or not to_int64(a[at].ptr, a[at].size, &field.number):
+            if not may_write or not to_int64(a[i].ptr, a[i].size, &field.number):
                 return False
-            at += 1
+            i += 1
             writes = True
             size = max(size, field.offset + field.width + 7 >> 3)
     if not writes:
         count_read(engine, &text.found)
     changed = size > text.size
     if text.size:
-        memcpy(room, text.ptr, text.size)
-    memset(room + text.size, 0, size - text.size)
+        memcpy(buffer, text.ptr, text.size)
+    memset(buffer + text.size, 0, size - text.size)
     add_number(out, c"*", steps)
-    for place in range(steps):
-        field = &fields[place]
-        old = integer_at(room, size, field)
+    for index in range(steps):
+        field = &fields[index]
+        old = integer_at(buffer, size, field)
         if field.step == GET:
             add_number(out, c":", <int64_t>old)
             continue
@@ -279,12 +279,12 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
                 number = wrap_to_field(field, number)
         changed = changed or number != old
         for bit in range(field.width):
-            at = 7 - <int>(field.offset + bit & 7)
-            room[field.offset + bit >> 3] &= ~(1 << at)
-            room[field.offset + bit >> 3] |= <uint8_t>((number >> (field.width - 1 - bit) & 1) << at)
+            i = 7 - <int>(field.offset + bit & 7)
+            buffer[field.offset + bit >> 3] &= ~(1 << i)
+            buffer[field.offset + bit >> 3] |= <uint8_t>((number >> (field.width - 1 - bit) & 1) << i)
         add_number(out, c":", <int64_t>(old if field.step == SET else number))
     if changed:
-        value.ptr, value.size = <const char*>room, size
+        value.ptr, value.size = <const char*>buffer, size
         engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
     return True
 

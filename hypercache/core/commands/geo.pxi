@@ -56,12 +56,12 @@ cdef uint64_t even_bits(uint64_t number) noexcept nogil:
     return (number | number >> 16) & 0x00000000FFFFFFFFULL
 
 
-cdef Cell cell_of(Location* place, int steps, double highest) noexcept nogil:
+cdef Cell cell_of(Location* location, int steps, double highest) noexcept nogil:
     """Return a location's geohash cell on a map whose latitudes end at `highest`."""
     cdef double count = <double>(1 << steps)
     cdef Cell cell
-    cell.east = <int64_t>((place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * count)
-    cell.north = <int64_t>((place.latitude + highest) / (2 * highest) * count)
+    cell.east = <int64_t>((location.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * count)
+    cell.north = <int64_t>((location.latitude + highest) / (2 * highest) * count)
     cell.steps = steps
     return cell
 
@@ -79,7 +79,7 @@ cdef void bounds_of(Cell* cell, double* bounds) noexcept nogil:
     bounds[3] = -LATITUDE_MAX + ((cell.north + 1) / count) * (2 * LATITUDE_MAX)
 
 
-cdef bint location_of_score(double score, Location* place) noexcept nogil:
+cdef bint location_of_score(double score, Location* location) noexcept nogil:
     """Decode a score into a location. Return False if it is not a geohash."""
     cdef Cell cell
     cdef double[4] bounds
@@ -87,8 +87,8 @@ cdef bint location_of_score(double score, Location* place) noexcept nogil:
         return False
     cell.east, cell.north, cell.steps = even_bits(<uint64_t>score >> 1), even_bits(<uint64_t>score), GEOHASH_STEPS
     bounds_of(&cell, bounds)
-    place.longitude = max(-LONGITUDE_MAX, min(LONGITUDE_MAX, (bounds[0] + bounds[2]) / 2))
-    place.latitude = max(-LATITUDE_MAX, min(LATITUDE_MAX, (bounds[1] + bounds[3]) / 2))
+    location.longitude = max(-LONGITUDE_MAX, min(LONGITUDE_MAX, (bounds[0] + bounds[2]) / 2))
+    location.latitude = max(-LATITUDE_MAX, min(LATITUDE_MAX, (bounds[1] + bounds[3]) / 2))
     return True
 
 
@@ -102,11 +102,11 @@ cdef double distance(Location first, Location second) noexcept nogil:
     return 2.0 * EARTH_RADIUS_METERS * asin(sqrt(height * height + cos(south) * cos(north) * lift * lift))
 
 
-cdef bint to_location(Argument* text, Location* place) except -1:
+cdef bint to_location(Argument* text, Location* location) except -1:
     """Parse longitude and latitude. Return False to fall back to Python."""
-    if not to_score(text[0].ptr, text[0].size, &place.longitude) or not to_score(text[1].ptr, text[1].size, &place.latitude):
+    if not to_score(text[0].ptr, text[0].size, &location.longitude) or not to_score(text[1].ptr, text[1].size, &location.latitude):
         return False
-    return fabs(place.longitude) <= LONGITUDE_MAX and fabs(place.latitude) <= LATITUDE_MAX
+    return fabs(location.longitude) <= LONGITUDE_MAX and fabs(location.latitude) <= LATITUDE_MAX
 
 
 cdef bint to_unit(Argument* text, double* meters) noexcept nogil:
@@ -130,12 +130,12 @@ cdef int reply_distance(double length, OutputBuffer* out) except -1:
     return 0
 
 
-cdef int reply_location(Engine engine, Location* place, OutputBuffer* out) except -1:
+cdef int reply_location(Engine engine, Location* location, OutputBuffer* out) except -1:
     cdef double degrees
     cdef char* text
     cdef size_t size
     add(out, b"*2\r\n", 4)
-    for degrees in (place.longitude, place.latitude):
+    for degrees in (location.longitude, location.latitude):
         text = PyOS_double_to_string(degrees, c"f", 17, 0, NULL)
         size = strlen(text)
         while text[size - 1] == c"0":
@@ -154,39 +154,39 @@ cdef int reply_location(Engine engine, Location* place, OutputBuffer* out) excep
 
 cdef bint reply_locations(Engine engine, Request* request, Argument* a, Member* members, int size, OutputBuffer* out) except -1:
     """Run ``GEOPOS|GEOHASH key member …`` or ``GEODIST key member member [unit]``."""
-    cdef int op = request.op, count = request.count, at, there, digit
+    cdef int op = request.op, count = request.count, i, there, digit
     cdef size_t replies = out.size
-    cdef Location place, other
+    cdef Location location, other
     cdef Cell cell
     cdef double unit = 1
     cdef char[11] text
     if op == GEODIST:
         if not 4 <= count <= 5 or (count == 5 and not to_unit(&a[4], &unit)):
             return False
-        at, there = member_index(members, size, &a[2]), member_index(members, size, &a[3])
-        if at < 0 or there < 0:
+        i, there = member_index(members, size, &a[2]), member_index(members, size, &a[3])
+        if i < 0 or there < 0:
             engine.reply_nil(out)
             return True
-        if not location_of_score(members[at].score, &place) or not location_of_score(members[there].score, &other):
+        if not location_of_score(members[i].score, &location) or not location_of_score(members[there].score, &other):
             return False
-        reply_distance(distance(place, other) / unit, out)
+        reply_distance(distance(location, other) / unit, out)
         return True
     add_number(out, c"*", count - 2)
-    for at in range(2, count):
-        there = member_index(members, size, &a[at])
+    for i in range(2, count):
+        there = member_index(members, size, &a[i])
         if there < 0:
             if engine.resp3 or op == GEOHASH:
                 engine.reply_nil(out)
             else:
                 add(out, b"*-1\r\n", 5)
             continue
-        if not location_of_score(members[there].score, &place):
+        if not location_of_score(members[there].score, &location):
             out.size = replies
             return False
         if op == GEOPOS:
-            reply_location(engine, &place, out)
+            reply_location(engine, &location, out)
             continue
-        cell = cell_of(&place, GEOHASH_STEPS, 90.0)
+        cell = cell_of(&location, GEOHASH_STEPS, 90.0)
         for digit in range(1, 11):
             text[digit - 1] = GEOHASH_DIGITS[number_of(&cell) >> (52 - 5 * digit) & 31]
         text[10] = c"0"
@@ -203,35 +203,35 @@ cdef struct GeoAdd:
 
 cdef bint parse_geoadd(Request* request, Argument* a, GeoAdd* placing) except -1:
     """Parse ``GEOADD key [NX|XX] [CH] longitude latitude member …``. Return False to fall back to Python."""
-    cdef int count = request.count, at = 2, some
+    cdef int count = request.count, i = 2, some
     cdef Argument* texts = placing.texts
-    cdef Location place
+    cdef Location location
     cdef Cell cell
     placing.request = request[0]
-    while at < count and at < 5 and (is_word(&a[at], b"NX", 2) or is_word(&a[at], b"XX", 2) or is_word(&a[at], b"CH", 2)):
-        texts[at] = a[at]
-        at += 1
-    if at == count or (count - at) % 3 or (count - at) // 3 > GEOADD_MAX_COUNT:
+    while i < count and i < 5 and (is_word(&a[i], b"NX", 2) or is_word(&a[i], b"XX", 2) or is_word(&a[i], b"CH", 2)):
+        texts[i] = a[i]
+        i += 1
+    if i == count or (count - i) % 3 or (count - i) // 3 > GEOADD_MAX_COUNT:
         return False
-    placing.request.count = at
-    for some in range((count - at) // 3):
-        if not to_location(&a[at], &place):
+    placing.request.count = i
+    for some in range((count - i) // 3):
+        if not to_location(&a[i], &location):
             return False
-        cell = cell_of(&place, GEOHASH_STEPS, LATITUDE_MAX)
+        cell = cell_of(&location, GEOHASH_STEPS, LATITUDE_MAX)
         texts[placing.request.count].ptr = placing.digits[some]
         texts[placing.request.count].size = format_int64(<int64_t>number_of(&cell), placing.digits[some])
-        texts[placing.request.count + 1] = a[at + 2]
+        texts[placing.request.count + 1] = a[i + 2]
         placing.request.count += 2
-        at += 3
+        i += 3
     return True
 
 
-cdef int run_geoadd(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
+cdef int run_geoadd(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     """Run ``GEOADD``."""
     cdef GeoAdd placing
     if not parse_geoadd(request, a, &placing):
         return FALLBACK
-    return add_members(engine, &placing.request, placing.texts, made, out)
+    return add_members(engine, &placing.request, placing.texts, builder, out)
 
 
 # Searches
@@ -274,48 +274,48 @@ cdef bint run_geo_search(Engine engine, Request* request, Argument* a, OutputBuf
 
 cdef bint store_matches(Engine engine, Argument* a, Search* search, GeoMatch* found, int64_t size) except -1:
     cdef Member[MEMBERS_MAX_COUNT] members
-    cdef int at
+    cdef int i
     if size > MEMBERS_MAX_COUNT:
         return False
-    for at in range(<int>size):
+    for i in range(<int>size):
         if search.stores_distance:
-            found[at].member.score = found[at].distance / search.unit
-        if member_index(members, at, &found[at].member.string) >= 0:
+            found[i].member.score = found[i].distance / search.unit
+        if member_index(members, i, &found[i].member.string) >= 0:
             return False
-        put_in_order(members, at, &found[at].member)
+        put_in_order(members, i, &found[i].member)
     return store_members(engine, a, members, <int>size)
 
 
 cdef int reply_matches(Engine engine, Search* search, GeoMatch* found, int64_t size, OutputBuffer* out) except -1:
-    cdef Location place
-    cdef int64_t at
+    cdef Location location
+    cdef int64_t i
     add_number(out, c"*", size)
-    for at in range(size):
+    for i in range(size):
         if search.with_distance or search.with_score or search.with_location:
             add_number(out, c"*", 1 + search.with_distance + search.with_score + search.with_location)
-        add_bulk(out, found[at].member.string.ptr, found[at].member.string.size)
+        add_bulk(out, found[i].member.string.ptr, found[i].member.string.size)
         if search.with_distance:
-            reply_distance(found[at].distance / search.unit, out)
+            reply_distance(found[i].distance / search.unit, out)
         if search.with_score:
-            add_number(out, c":", <int64_t>found[at].member.score)
+            add_number(out, c":", <int64_t>found[i].member.score)
         if search.with_location:
-            location_of_score(found[at].member.score, &place)
-            reply_location(engine, &place, out)
+            location_of_score(found[i].member.score, &location)
+            reply_location(engine, &location, out)
     return 0
 
 
-cdef bint locate(Source* source, LargeSortedSet large, Argument* member, Location* place) noexcept:
+cdef bint locate(Source* source, LargeSortedSet large, Argument* member, Location* location) noexcept:
     """Find a member's location. Return False if it has none."""
     cdef DictEntry* row
     cdef int there
     if large is not None:
         row = dict_find(&large.entries, member)
-        return row != NULL and location_of_score(entry_score(row), place)
+        return row != NULL and location_of_score(entry_score(row), location)
     there = member_index(source.members, source.count, member)
-    return there >= 0 and location_of_score(source.members[there].score, place)
+    return there >= 0 and location_of_score(source.members[there].score, location)
 
 
-cdef bint read_search(Request* request, Argument* a, int at, Source* source, LargeSortedSet large, Search* search) except -1:
+cdef bint read_search(Request* request, Argument* a, int i, Source* source, LargeSortedSet large, Search* search) except -1:
     """Parse a search's arguments. Return False if they are invalid or rare."""
     cdef int op = request.op, count = request.count
     cdef bint stores = op == GEOSEARCHSTORE, searches = op in (GEOSEARCH, GEOSEARCHSTORE)
@@ -323,93 +323,93 @@ cdef bint read_search(Request* request, Argument* a, int at, Source* source, Lar
     if not searches:
         # A location or a member, then a radius.
         if op in (GEORADIUS, GEORADIUS_RO):
-            if count < 6 or not to_location(&a[at], &search.center):
+            if count < 6 or not to_location(&a[i], &search.center):
                 return False
-            at += 2
+            i += 2
         else:
-            if not locate(source, large, &a[at], &search.center):
+            if not locate(source, large, &a[i], &search.center):
                 return False
-            at += 1
-        if not to_score(a[at].ptr, a[at].size, &search.radius) or search.radius < 0 or not to_unit(&a[at + 1], &search.unit):
+            i += 1
+        if not to_score(a[i].ptr, a[i].size, &search.radius) or search.radius < 0 or not to_unit(&a[i + 1], &search.unit):
             return False
         search.radius *= search.unit
         search.located = search.measured = True
-        at += 2
-    while at < count:
-        if is_word(&a[at], b"WITHDIST", 8) and not stores:
+        i += 2
+    while i < count:
+        if is_word(&a[i], b"WITHDIST", 8) and not stores:
             search.with_distance = True
-        elif is_word(&a[at], b"WITHHASH", 8) and not stores:
+        elif is_word(&a[i], b"WITHHASH", 8) and not stores:
             search.with_score = True
-        elif is_word(&a[at], b"WITHCOORD", 9) and not stores:
+        elif is_word(&a[i], b"WITHCOORD", 9) and not stores:
             search.with_location = True
-        elif is_word(&a[at], b"ANY", 3):
+        elif is_word(&a[i], b"ANY", 3):
             search.any = True
-        elif is_word(&a[at], b"ASC", 3) or is_word(&a[at], b"DESC", 4):
-            search.ordered, search.descending = True, a[at].size == 4
-        elif is_word(&a[at], b"STOREDIST", 9) and stores:
+        elif is_word(&a[i], b"ASC", 3) or is_word(&a[i], b"DESC", 4):
+            search.ordered, search.descending = True, a[i].size == 4
+        elif is_word(&a[i], b"STOREDIST", 9) and stores:
             search.stores_distance = True
-        elif at + 1 == count:
+        elif i + 1 == count:
             return False
-        elif is_word(&a[at], b"COUNT", 5):
-            if not to_int64(a[at + 1].ptr, a[at + 1].size, &search.count) or search.count <= 0:
+        elif is_word(&a[i], b"COUNT", 5):
+            if not to_int64(a[i + 1].ptr, a[i + 1].size, &search.count) or search.count <= 0:
                 return False
-            at += 1
+            i += 1
         elif not searches:
             return False
-        elif is_word(&a[at], b"FROMMEMBER", 10) and not search.located:
-            if not locate(source, large, &a[at + 1], &search.center):
+        elif is_word(&a[i], b"FROMMEMBER", 10) and not search.located:
+            if not locate(source, large, &a[i + 1], &search.center):
                 return False
             search.located = True
-            at += 1
-        elif at + 2 == count or search.measured and not is_word(&a[at], b"FROMLONLAT", 10):
+            i += 1
+        elif i + 2 == count or search.measured and not is_word(&a[i], b"FROMLONLAT", 10):
             return False
-        elif is_word(&a[at], b"FROMLONLAT", 10) and not search.located:
-            if not to_location(&a[at + 1], &search.center):
+        elif is_word(&a[i], b"FROMLONLAT", 10) and not search.located:
+            if not to_location(&a[i + 1], &search.center):
                 return False
             search.located = True
-            at += 2
-        elif is_word(&a[at], b"BYRADIUS", 8):
-            if not to_score(a[at + 1].ptr, a[at + 1].size, &search.radius) or not to_unit(&a[at + 2], &search.unit):
+            i += 2
+        elif is_word(&a[i], b"BYRADIUS", 8):
+            if not to_score(a[i + 1].ptr, a[i + 1].size, &search.radius) or not to_unit(&a[i + 2], &search.unit):
                 return False
             search.radius *= search.unit
             search.measured = search.radius >= 0
-            at += 2
-        elif at + 3 < count and is_word(&a[at], b"BYBOX", 5):
-            if not to_score(a[at + 1].ptr, a[at + 1].size, &search.width) or not to_score(a[at + 2].ptr, a[at + 2].size, &search.height):
+            i += 2
+        elif i + 3 < count and is_word(&a[i], b"BYBOX", 5):
+            if not to_score(a[i + 1].ptr, a[i + 1].size, &search.width) or not to_score(a[i + 2].ptr, a[i + 2].size, &search.height):
                 return False
-            if not to_unit(&a[at + 3], &search.unit):
+            if not to_unit(&a[i + 3], &search.unit):
                 return False
             search.width *= search.unit
             search.height *= search.unit
             search.measured = search.width >= 0 and search.height >= 0
             search.boxed = True
-            at += 3
+            i += 3
         else:
             return False
-        at += 1
+        i += 1
     return search.located and search.measured and (search.count > 0 or not search.any)
 
 
 cdef int64_t find_matches(Search* search, Source* source, LargeSortedSet large, OutputBuffer* found) except -2:
     """Collect the members in the area, in the requested order. Return their number, or -1 to fall back to Python."""
     cdef Cell[AREA_CELLS_COUNT] cells
-    cdef int count = cells_around(search, cells), at, place = 0
+    cdef int count = cells_around(search, cells), i, index = 0
     cdef int64_t size = 0
     cdef double lowest, beyond
     cdef ScorePosition spot
     cdef ScoreItem* scored
     cdef Location there
     cdef GeoMatch one
-    for at in range(count):
-        lowest = <double>(number_of(&cells[at]) << 2 * (GEOHASH_STEPS - cells[at].steps))
-        beyond = <double>((number_of(&cells[at]) + 1) << 2 * (GEOHASH_STEPS - cells[at].steps))
-        place = 0
+    for i in range(count):
+        lowest = <double>(number_of(&cells[i]) << 2 * (GEOHASH_STEPS - cells[i].steps))
+        beyond = <double>((number_of(&cells[i]) + 1) << 2 * (GEOHASH_STEPS - cells[i].steps))
+        index = 0
         if large is not None:
             spot = seek_score(&large.ranks, lowest, b"", 0, False)
         while not (search.any and size == search.count):
-            if large is None and place < source.count:
-                one.member = source.members[place]
-                place += 1
+            if large is None and index < source.count:
+                one.member = source.members[index]
+                index += 1
             elif large is not None and spot.offset < large.ranks.counts[spot.block]:
                 scored = next_item(&large.ranks, &spot)
                 one.member.score = scored.score
@@ -439,21 +439,21 @@ cdef int by_distance(const void* one, const void* other) noexcept nogil:
     return 1 if first.rank > second.rank or (first.rank == second.rank and first.number > second.number) else -1
 
 
-cdef double distance_within(Search* search, Location place) noexcept nogil:
+cdef double distance_within(Search* search, Location location) noexcept nogil:
     """Return a location's distance from the center, or -1 if it is outside the area."""
     cdef Location one, other
     cdef double away
     if not search.boxed:
-        away = distance(search.center, place)
+        away = distance(search.center, location)
         return away if away <= search.radius else -1
-    one.longitude, one.latitude = 0, place.latitude
+    one.longitude, one.latitude = 0, location.latitude
     other.longitude, other.latitude = 0, search.center.latitude
     if distance(one, other) > search.height / 2:
         return -1
-    other.longitude, other.latitude = search.center.longitude, place.latitude
-    if distance(place, other) > search.width / 2:
+    other.longitude, other.latitude = search.center.longitude, location.latitude
+    if distance(location, other) > search.width / 2:
         return -1
-    return distance(search.center, place)
+    return distance(search.center, location)
 
 
 cdef int steps_for(double radius, double latitude) noexcept nogil:
@@ -493,25 +493,25 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
     cdef double[4] own
     cdef int[8] easts = [0, 0, 1, -1, 1, -1, 1, -1]
     cdef int[8] norths = [1, -1, 0, 0, 1, 1, -1, -1]
-    cdef int at, count = 1
+    cdef int i, count = 1
     if steps > 1:
-        for at in range(4):
-            sides[at] = beside(&middle, easts[at], norths[at])
-            bounds_of(&sides[at], bounds[at])
+        for i in range(4):
+            sides[i] = beside(&middle, easts[i], norths[i])
+            bounds_of(&sides[i], bounds[i])
         if bounds[0][3] < north or bounds[1][1] > south or bounds[2][2] < east or bounds[3][0] > west:
             steps -= 1
             middle = cell_of(&search.center, steps, LATITUDE_MAX)
     bounds_of(&middle, own)
     found[0] = middle
-    for at in range(8):
+    for i in range(8):
         if steps >= 2 and (
-            (norths[at] < 0 and own[1] < south)
-            or (norths[at] > 0 and own[3] > north)
-            or (easts[at] < 0 and own[0] < west)
-            or (easts[at] > 0 and own[2] > east)
+            (norths[i] < 0 and own[1] < south)
+            or (norths[i] > 0 and own[3] > north)
+            or (easts[i] < 0 and own[0] < west)
+            or (easts[i] > 0 and own[2] > east)
         ):
             continue
-        other = beside(&middle, easts[at], norths[at])
+        other = beside(&middle, easts[i], norths[i])
         if other.east != found[count - 1].east or other.north != found[count - 1].north:
             found[count] = other
             count += 1

@@ -39,118 +39,118 @@ cdef extern from *:
     int __builtin_ctzll(unsigned long long bits) noexcept nogil
 
 
-cdef bint decode_registers(const uint8_t* at, size_t size, uint8_t* registers) noexcept nogil:
+cdef bint decode_registers(const uint8_t* ptr, size_t size, uint8_t* registers) noexcept nogil:
     """Decode into one byte per register. Return False if the string is not a valid HyperLogLog."""
-    cdef const uint8_t* end = at + size
+    cdef const uint8_t* end = ptr + size
     cdef uint32_t four
-    cdef int place = 0, count, number
-    if size < HLL_HEAD_BYTES or memcmp(at, b"HYLL", 4) or at[4] > SPARSE or (at[4] == DENSE and size != DENSE_BYTES):
+    cdef int index = 0, count, number
+    if size < HLL_HEAD_BYTES or memcmp(ptr, b"HYLL", 4) or ptr[4] > SPARSE or (ptr[4] == DENSE and size != DENSE_BYTES):
         return False
-    if at[4] == DENSE:
-        at += HLL_HEAD_BYTES
-        while place < REGISTERS_COUNT:
-            four = <uint32_t>at[0] | <uint32_t>at[1] << 8 | <uint32_t>at[2] << 16
-            registers[place] = four & 63
-            registers[place + 1] = four >> 6 & 63
-            registers[place + 2] = four >> 12 & 63
-            registers[place + 3] = four >> 18
-            place += 4
-            at += 3
+    if ptr[4] == DENSE:
+        ptr += HLL_HEAD_BYTES
+        while index < REGISTERS_COUNT:
+            four = <uint32_t>ptr[0] | <uint32_t>ptr[1] << 8 | <uint32_t>ptr[2] << 16
+            registers[index] = four & 63
+            registers[index + 1] = four >> 6 & 63
+            registers[index + 2] = four >> 12 & 63
+            registers[index + 3] = four >> 18
+            index += 4
+            ptr += 3
         return True
-    at += HLL_HEAD_BYTES
-    while at < end:
+    ptr += HLL_HEAD_BYTES
+    while ptr < end:
         number = 0
-        if at[0] & 0x80:
-            number, count = (at[0] >> 2 & 31) + 1, (at[0] & 3) + 1
-        elif at[0] & 0x40:
-            if at + 1 == end:
+        if ptr[0] & 0x80:
+            number, count = (ptr[0] >> 2 & 31) + 1, (ptr[0] & 3) + 1
+        elif ptr[0] & 0x40:
+            if ptr + 1 == end:
                 return False
-            count = ((at[0] & 63) << 8 | at[1]) + 1
-            at += 1
+            count = ((ptr[0] & 63) << 8 | ptr[1]) + 1
+            ptr += 1
         else:
-            count = (at[0] & 63) + 1
-        at += 1
-        if place + count > REGISTERS_COUNT:
+            count = (ptr[0] & 63) + 1
+        ptr += 1
+        if index + count > REGISTERS_COUNT:
             return False
-        memset(registers + place, number, count)
-        place += count
-    return place == REGISTERS_COUNT
+        memset(registers + index, number, count)
+        index += count
+    return index == REGISTERS_COUNT
 
 
-cdef size_t encode_sparse(const uint8_t* registers, uint8_t* at, size_t most) noexcept nogil:
+cdef size_t encode_sparse(const uint8_t* registers, uint8_t* ptr, size_t maximum) noexcept nogil:
     """Write the sparse encoding. Return its size, or 0 if it is too long or a register is too high for it."""
-    cdef int place = 0, count, some
+    cdef int index = 0, count, some
     cdef uint8_t number
     cdef size_t size = 0
-    while place < REGISTERS_COUNT:
-        number = registers[place]
-        count = <int>hc_skip(registers + place, REGISTERS_COUNT - place, number)
-        place += count
-        if number > SPARSE_HIGHEST or size > most:
+    while index < REGISTERS_COUNT:
+        number = registers[index]
+        count = <int>hc_skip(registers + index, REGISTERS_COUNT - index, number)
+        index += count
+        if number > SPARSE_HIGHEST or size > maximum:
             return 0
         if not number:
             if count > 64:
-                at[size] = <uint8_t>(0x40 | (count - 1) >> 8)
+                ptr[size] = <uint8_t>(0x40 | (count - 1) >> 8)
                 size += 1
-            at[size] = <uint8_t>(count - 1)
+            ptr[size] = <uint8_t>(count - 1)
             size += 1
         while number and count:
             some = min(count, 4)
-            at[size] = <uint8_t>(0x80 | (number - 1) << 2 | (some - 1))
+            ptr[size] = <uint8_t>(0x80 | (number - 1) << 2 | (some - 1))
             size += 1
             count -= some
-    return size if size <= most else 0
+    return size if size <= maximum else 0
 
 
-cdef void encode_dense(const uint8_t* registers, uint8_t* at) noexcept nogil:
+cdef void encode_dense(const uint8_t* registers, uint8_t* ptr) noexcept nogil:
     """Write the dense encoding, 6 bits per register."""
     cdef uint32_t four
-    cdef int place
-    for place in range(0, REGISTERS_COUNT, 4):
-        four = registers[place] | registers[place + 1] << 6 | registers[place + 2] << 12 | registers[place + 3] << 18
-        at[0], at[1], at[2] = <uint8_t>four, <uint8_t>(four >> 8), <uint8_t>(four >> 16)
-        at += 3
+    cdef int index
+    for index in range(0, REGISTERS_COUNT, 4):
+        four = registers[index] | registers[index + 1] << 6 | registers[index + 2] << 12 | registers[index + 3] << 18
+        ptr[0], ptr[1], ptr[2] = <uint8_t>four, <uint8_t>(four >> 8), <uint8_t>(four >> 16)
+        ptr += 3
 
 
 cdef void tally(const uint8_t* registers, int* counts) noexcept nogil:
     """Build the histogram of register values."""
     cdef int[4][64] tables
-    cdef int place = 0, number
+    cdef int index = 0, number
     memset(tables, 0, sizeof(tables))
     # With one table, equal neighbors would stall on the same counter.
-    while place < REGISTERS_COUNT:
-        tables[0][registers[place]] += 1
-        tables[1][registers[place + 1]] += 1
-        tables[2][registers[place + 2]] += 1
-        tables[3][registers[place + 3]] += 1
-        place += 4
+    while index < REGISTERS_COUNT:
+        tables[0][registers[index]] += 1
+        tables[1][registers[index + 1]] += 1
+        tables[2][registers[index + 2]] += 1
+        tables[3][registers[index + 3]] += 1
+        index += 4
     for number in range(64):
         counts[number] = tables[0][number] + tables[1][number] + tables[2][number] + tables[3][number]
 
 
-cdef bint tally_runs(const uint8_t* at, size_t size, int* counts) noexcept nogil:
+cdef bint tally_runs(const uint8_t* ptr, size_t size, int* counts) noexcept nogil:
     """Build the histogram directly from the sparse encoding. Return False if the value is not valid and sparse."""
-    cdef const uint8_t* end = at + size
-    cdef int place = 0, count, number
-    if size < HLL_HEAD_BYTES or memcmp(at, b"HYLL", 4) or at[4] != SPARSE:
+    cdef const uint8_t* end = ptr + size
+    cdef int index = 0, count, number
+    if size < HLL_HEAD_BYTES or memcmp(ptr, b"HYLL", 4) or ptr[4] != SPARSE:
         return False
     memset(counts, 0, 64 * sizeof(int))
-    at += HLL_HEAD_BYTES
-    while at < end:
+    ptr += HLL_HEAD_BYTES
+    while ptr < end:
         number = 0
-        if at[0] & 0x80:
-            number, count = (at[0] >> 2 & 31) + 1, (at[0] & 3) + 1
-        elif at[0] & 0x40:
-            if at + 1 == end:
+        if ptr[0] & 0x80:
+            number, count = (ptr[0] >> 2 & 31) + 1, (ptr[0] & 3) + 1
+        elif ptr[0] & 0x40:
+            if ptr + 1 == end:
                 return False
-            count = ((at[0] & 63) << 8 | at[1]) + 1
-            at += 1
+            count = ((ptr[0] & 63) << 8 | ptr[1]) + 1
+            ptr += 1
         else:
-            count = (at[0] & 63) + 1
-        at += 1
-        place += count
+            count = (ptr[0] & 63) + 1
+        ptr += 1
+        index += count
         counts[number] += count
-    return place == REGISTERS_COUNT
+    return index == REGISTERS_COUNT
 
 
 cdef int64_t estimate(int* counts) noexcept nogil:
@@ -195,7 +195,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     cdef uint8_t* others = registers + REGISTERS_COUNT
     cdef Request[KEYS_COUNT] keys
     cdef Record* records[KEYS_COUNT]
-    cdef int op = request.op, at, place, count = 1
+    cdef int op = request.op, i, index, count = 1
     cdef bint dense = False, changed = False
     cdef int[64] counts
     cdef uint64_t hashed
@@ -206,8 +206,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     keys[0] = request[0]
     if op != PFADD:
         count = engine.prepare_keys(request, 1, 1, keys)
-    for at in range(count):
-        if not engine.find(&keys[at], &records[at]) or (records[at] != NULL and records[at].value_size & PACKED):
+    for i in range(count):
+        if not engine.find(&keys[i], &records[i]) or (records[i] != NULL and records[i].value_size & PACKED):
             return False
     if op == PFCOUNT and count == 1 and records[0] != NULL:
         if tally_runs(<uint8_t*>value_ptr(records[0]), records[0].value_size, counts):
@@ -216,30 +216,30 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
             add_number(out, c":", estimate(counts))
             return True
     memset(registers, 0, REGISTERS_COUNT)
-    for at in range(count):
-        if records[at] == NULL:
+    for i in range(count):
+        if records[i] == NULL:
             continue
-        if not decode_registers(<uint8_t*>value_ptr(records[at]), records[at].value_size, others if at else registers):
+        if not decode_registers(<uint8_t*>value_ptr(records[i]), records[i].value_size, others if i else registers):
             return False
-        dense = dense or value_ptr(records[at])[4] == DENSE
-        for place in range(REGISTERS_COUNT if at else 0):
-            registers[place] = max(registers[place], others[place])
+        dense = dense or value_ptr(records[i])[4] == DENSE
+        for index in range(REGISTERS_COUNT if i else 0):
+            registers[index] = max(registers[index], others[index])
     if op == PFADD:
         changed = records[0] == NULL
-        for at in range(2, request.count):
-            hashed = hc_murmur(<const uint8_t*>a[at].ptr, a[at].size)
-            place, run = hashed & (REGISTERS_COUNT - 1), __builtin_ctzll(hashed >> 14 | 1ULL << RUN_BITS) + 1
-            if registers[place] < run:
-                registers[place] = run
+        for i in range(2, request.count):
+            hashed = hc_murmur(<const uint8_t*>a[i].ptr, a[i].size)
+            index, run = hashed & (REGISTERS_COUNT - 1), __builtin_ctzll(hashed >> 14 | 1ULL << RUN_BITS) + 1
+            if registers[index] < run:
+                registers[index] = run
                 changed = True
     if op != PFCOUNT and (changed or op == PFMERGE):
         text.ptr, text.size = <const char*>others, encode_hyperloglog(engine, registers, others, dense)
         if op == PFADD and table.dirty is not None and text.size >= AMENDED_VALUE_BYTES:
             return False
-    for at in range(count):
-        engine.count_lookup(records[at])
-        if records[at] != NULL:
-            table.count_use(records[at])
+    for i in range(count):
+        engine.count_lookup(records[i])
+        if records[i] != NULL:
+            table.count_use(records[i])
     if op == PFCOUNT:
         tally(registers, counts)
         add_number(out, c":", estimate(counts))
@@ -253,13 +253,13 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     return True
 
 
-cdef size_t encode_hyperloglog(Engine engine, const uint8_t* registers, uint8_t* at, bint dense) except 0:
+cdef size_t encode_hyperloglog(Engine engine, const uint8_t* registers, uint8_t* ptr, bint dense) except 0:
     """Encode a HyperLogLog, sparse if possible. Return its size."""
-    cdef size_t size = 0, most = max(<Py_ssize_t>HLL_HEAD_BYTES, <Py_ssize_t>engine.core.server.packing.hll_sparse_max_bytes)
+    cdef size_t size = 0, maximum = max(<Py_ssize_t>HLL_HEAD_BYTES, <Py_ssize_t>engine.core.server.packing.hll_sparse_max_bytes)
     if not dense:
-        size = encode_sparse(registers, at + HLL_HEAD_BYTES, most - HLL_HEAD_BYTES)
+        size = encode_sparse(registers, ptr + HLL_HEAD_BYTES, maximum - HLL_HEAD_BYTES)
     if not size:
-        encode_dense(registers, at + HLL_HEAD_BYTES)
-    memcpy(at, b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80", HLL_HEAD_BYTES)
-    at[4] = SPARSE if size else DENSE
+        encode_dense(registers, ptr + HLL_HEAD_BYTES)
+    memcpy(ptr, b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80", HLL_HEAD_BYTES)
+    ptr[4] = SPARSE if size else DENSE
     return HLL_HEAD_BYTES + size if size else DENSE_BYTES

@@ -71,7 +71,7 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
     cdef const char* name = b"quicklist"
     cdef int64_t number = 0
     cdef size_t longest
-    cdef int code, most
+    cdef int code, maximum
     if not lookup_key(engine, key, &found) or found.record == NULL or found.record.value_size == OBJECT:
         return False
     packing = engine.core.server.packing
@@ -86,10 +86,10 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
         if code == SET_CODE:
             name = b"hashtable" if has_non_integer(&value) or value.count > packing.set_max_intset_entries else b"intset"
         elif code != LIST_CODE:
-            most = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
+            maximum = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
             longest = packing.hash_max_listpack_value if code == HASH_CODE else packing.zset_max_listpack_value
             name = b"listpack"
-            if <int>value.count // 2 > most:
+            if <int>value.count // 2 > maximum:
                 value.count, longest = 0, 0
                 name = b"hashtable" if code == HASH_CODE else b"skiplist"
             while value.count:
@@ -154,16 +154,16 @@ cdef bint scan(Engine engine, Argument* a, int count, OutputBuffer* out) except 
     cdef int64_t cursor = 0, wanted = 10
     cdef bytes kind = None
     cdef Argument pattern
-    cdef int at
+    cdef int i
     pattern.ptr, pattern.size = b"*", 1
     if count < 2 or count & 1 or not to_int64(a[1].ptr, a[1].size, &cursor) or not 0 <= cursor < SLOTS_COUNT:
         return False
-    for at in range(2, count, 2):
-        if is_word(&a[at], b"MATCH", 5):
-            pattern = a[at + 1]
-        elif is_word(&a[at], b"TYPE", 4):
-            kind = bytes_of(&a[at + 1]).lower()
-        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, &wanted):
+    for i in range(2, count, 2):
+        if is_word(&a[i], b"MATCH", 5):
+            pattern = a[i + 1]
+        elif is_word(&a[i], b"TYPE", 4):
+            kind = bytes_of(&a[i + 1]).lower()
+        elif not is_word(&a[i], b"COUNT", 5) or not to_int64(a[i + 1].ptr, a[i + 1].size, &wanted):
             return False
     return 0 < wanted <= LISTED_MAX_COUNT // 2 and list_keys(engine, <uint32_t>cursor, wanted, &pattern, True, out, kind)
 
@@ -178,8 +178,8 @@ cdef bint list_keys(
     cdef Record* record
     cdef uint64_t* entries
     cdef int64_t seen = 0
-    cdef int found = 0, at
-    cdef uint32_t place, next = slot
+    cdef int found = 0, i
+    cdef uint32_t index, next = slot
     cdef bint matches_all = pattern.size == 1 and pattern.ptr[0] == c"*"
     if pattern.size > PATTERN_MAX_BYTES:
         return False
@@ -192,10 +192,10 @@ cdef bint list_keys(
             break
         slot = next
         entries = <uint64_t*>leaf.ptr
-        for place in range(leaf.size):
-            if not entries[place]:
+        for index in range(leaf.size):
+            if not entries[index]:
                 continue
-            record = record_in(entries[place])
+            record = record_in(entries[index])
             if table.has_expired(record):
                 continue
             if found == LISTED_MAX_COUNT:
@@ -210,8 +210,8 @@ cdef bint list_keys(
         add(out, b"*2\r\n", 4)
         reply_number_string(0 if leaf == NULL and seen < wanted else (slot + 1) % SLOTS_COUNT, out)
     add_number(out, c"*", found)
-    for at in range(found):
-        add_bulk(out, listed[at].ptr, listed[at].size)
+    for i in range(found):
+        add_bulk(out, listed[i].ptr, listed[i].size)
     return True
 
 
@@ -278,8 +278,8 @@ cdef bint dump_value(Engine engine, Argument* a, OutputBuffer* out) except -1:
 
 cdef bint restore_string(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``RESTORE key milliseconds dump [REPLACE]`` on a string that is not compressed."""
-    cdef const uint8_t* at = <const uint8_t*>a[3].ptr
-    cdef const uint8_t* end = at + a[3].size - DUMP_FOOTER_BYTES
+    cdef const uint8_t* ptr = <const uint8_t*>a[3].ptr
+    cdef const uint8_t* end = ptr + a[3].size - DUMP_FOOTER_BYTES
     cdef KeyLookup found
     cdef Argument text
     cdef uint64_t checksum
@@ -288,26 +288,26 @@ cdef bint restore_string(Engine engine, Argument* a, int count, OutputBuffer* ou
     cdef char[NUMBER_MAX_BYTES] digits
     if count > 5 or (count == 5 and not is_word(&a[4], b"REPLACE", 7)) or not to_int64(a[2].ptr, a[2].size, &lifetime):
         return False
-    if a[3].size < DUMP_FOOTER_BYTES + 2 or at[0] or not 0 <= lifetime < MAX_SECONDS:
+    if a[3].size < DUMP_FOOTER_BYTES + 2 or ptr[0] or not 0 <= lifetime < MAX_SECONDS:
         return False
     memcpy(&checksum, end + 2, CHECKSUM_BYTES)
-    if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(at, a[3].size - CHECKSUM_BYTES) != checksum:
+    if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(ptr, a[3].size - CHECKSUM_BYTES) != checksum:
         return False
     # A length as `add_length` writes it, or an integer-encoded string of 1, 2 or 4 bytes.
-    head = 2 if at[1] < 0x40 or at[1] >= 0xC0 else 3 if at[1] < 0x80 else 6
-    if at[1] > 0xC2 or 0x80 < at[1] < 0xC0 or end - at < head:
+    head = 2 if ptr[1] < 0x40 or ptr[1] >= 0xC0 else 3 if ptr[1] < 0x80 else 6
+    if ptr[1] > 0xC2 or 0x80 < ptr[1] < 0xC0 or end - ptr < head:
         return False
-    text.ptr = <const char*>at + head
-    if at[1] >= 0xC0:
-        text.size = 1 << (at[1] & 3)
+    text.ptr = <const char*>ptr + head
+    if ptr[1] >= 0xC0:
+        text.size = 1 << (ptr[1] & 3)
     elif head == 6:
-        text.size = <size_t>at[2] << 24 | at[3] << 16 | at[4] << 8 | at[5]
+        text.size = <size_t>ptr[2] << 24 | ptr[3] << 16 | ptr[4] << 8 | ptr[5]
     else:
-        text.size = at[1] if head == 2 else (at[1] & 63) << 8 | at[2]
-    if text.size != <size_t>(end - at - head) or text.size > INLINE_MAX_BYTES:
+        text.size = ptr[1] if head == 2 else (ptr[1] & 63) << 8 | ptr[2]
+    if text.size != <size_t>(end - ptr - head) or text.size > INLINE_MAX_BYTES:
         return False
-    if at[1] >= 0xC0:
-        head = at[2] if text.size == 1 else at[2] | at[3] << 8 if text.size == 2 else <int>(at[2] | at[3] << 8 | at[4] << 16 | <uint32_t>at[5] << 24)
+    if ptr[1] >= 0xC0:
+        head = ptr[2] if text.size == 1 else ptr[2] | ptr[3] << 8 if text.size == 2 else <int>(ptr[2] | ptr[3] << 8 | ptr[4] << 16 | <uint32_t>ptr[5] << 24)
         text.size = format_int64(<int8_t>head if text.size == 1 else <int16_t>head if text.size == 2 else head, digits)
         text.ptr = digits
     if not lookup_key(engine, &a[1], &found) or (found.record != NULL and count == 4):

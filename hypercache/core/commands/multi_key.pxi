@@ -24,11 +24,11 @@ cdef inline void count_read(Engine engine, KeyLookup* found) noexcept:
         engine.table.count_use(found.record)
 
 
-cdef int store_packed(Engine engine, KeyLookup* found, PackedBuilder* made, int code) except -1:
+cdef int store_packed(Engine engine, KeyLookup* found, PackedBuilder* builder, int code) except -1:
     """Store a packed value with the deadline in `found`, or delete the key if the value is empty."""
     cdef Argument text
-    if made.count:
-        finish(made, code, &text)
+    if builder.count:
+        finish(builder, code, &text)
         engine.set(found.key, &text, found.deadline, found.slot, found.hashed, PACKED)
     elif found.record != NULL:
         remove_key(engine, found.key, found.slot, found.hashed)
@@ -44,25 +44,25 @@ cdef inline int numkeys_index(int op) noexcept nogil:
 
 cdef bint keys_in_one_owned_slot(Engine engine, Request* request, Argument* a) noexcept:
     """Return whether all keys of a command are in one slot that this node serves."""
-    cdef int op = request.op, number = numkeys_index(request.op), at = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
+    cdef int op = request.op, number = numkeys_index(request.op), i = engine.core.key_range[op][0], last = engine.core.key_range[op][1]
     cdef int step = engine.core.key_range[op][2]
     cdef int64_t count = 0
     cdef uint32_t slot
     if number:
         if number >= request.count or not to_int64(a[number].ptr, a[number].size, &count) or not 0 < count < request.count - number:
             return False
-        at, last, step = number + 1, number + <int>count, 1
+        i, last, step = number + 1, number + <int>count, 1
     elif last < 0:
         last += request.count
-    if at < 1 or step < 1 or last >= request.count or last < at:
+    if i < 1 or step < 1 or last >= request.count or last < i:
         return False
-    slot = slot_of(a[at].ptr, a[at].size)
+    slot = slot_of(a[i].ptr, a[i].size)
     if (engine.owns != NULL and not engine.owns[slot]) or (key_layout(op) == KEYS_DESTINATION_NUMKEYS and slot_of(a[1].ptr, a[1].size) != slot):
         return False
-    while at <= last:
-        if slot_of(a[at].ptr, a[at].size) != slot:
+    while i <= last:
+        if slot_of(a[i].ptr, a[i].size) != slot:
             return False
-        at += step
+        i += step
     return True
 
 

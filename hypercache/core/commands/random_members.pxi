@@ -7,28 +7,28 @@ cdef enum:
 
 cdef int random_index(object rng, int count) except -1:
     """Return a random index below ``count``, as `Random.choice` does."""
-    cdef int bits = 0, left = count, place = count
+    cdef int bits = 0, left = count, index = count
     while left:
         bits += 1
         left >>= 1
     bits_of = rng.getrandbits
-    while place >= count:
-        place = bits_of(bits)
-    return place
+    while index >= count:
+        index = bits_of(bits)
+    return index
 
 
 cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pattern) noexcept:
     """Parse ``[MATCH pattern] [COUNT count]`` after a cursor; a NULL pattern matches all. Return False to fall back to Python."""
-    cdef int at
+    cdef int i
     pattern.ptr, pattern.size = NULL, 0
     if not request.count & 1:
         return False
-    for at in range(3, request.count, 2):
-        if is_word(&a[at], b"MATCH", 5):
-            pattern[0] = a[at + 1]
+    for i in range(3, request.count, 2):
+        if is_word(&a[i], b"MATCH", 5):
+            pattern[0] = a[i + 1]
             if pattern.size > PATTERN_MAX_BYTES:
                 return False
-        elif not is_word(&a[at], b"COUNT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, count) or count[0] <= 0:
+        elif not is_word(&a[i], b"COUNT", 5) or not to_int64(a[i + 1].ptr, a[i + 1].size, count) or count[0] <= 0:
             return False
     if pattern.size == 1 and pattern.ptr[0] == c"*":
         pattern.ptr = NULL
@@ -40,7 +40,7 @@ cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int st
     cdef int64_t number = 1
     cdef Argument pattern
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
-    cdef int found = 0, at
+    cdef int found = 0, i
     if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &number, &pattern):
         return False
     add(out, b"*2\r\n$1\r\n0\r\n", 11)
@@ -55,8 +55,8 @@ cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int st
         if is_match(&pattern, &texts[found]):
             found += step
     add_number(out, c"*", found)
-    for at in range(found):
-        add_bulk(out, texts[at].ptr, texts[at].size)
+    for i in range(found):
+        add_bulk(out, texts[i].ptr, texts[i].size)
     return True
 
 
@@ -64,7 +64,7 @@ cdef bint reply_random_members(Engine engine, Request* request, Argument* a, Pac
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``. Each member takes `step` items."""
     cdef Argument[2 * MEMBERS_MAX_COUNT] texts
     cdef int64_t wanted = 0
-    cdef int count = 0, place
+    cdef int count = 0, index
     cdef bint paired = False
     cdef size_t start = out.size
     cdef Argument* text
@@ -81,11 +81,11 @@ cdef bint reply_random_members(Engine engine, Request* request, Argument* a, Pac
         return False
     places = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
     add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
-    for place in places:
+    for index in places:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
             out.size = start
             return False
-        text = &texts[step * place]
+        text = &texts[step * index]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)
         add_bulk(out, text.ptr, text.size)

@@ -28,39 +28,39 @@ cdef Numbered[GATHERED_MAX_COUNT] numbered
 
 cdef inline uint32_t member_bucket(Argument* member) noexcept nogil:
     """Return a member's bucket, or the empty bucket where it would be inserted."""
-    cdef uint32_t at = <uint32_t>hash_of(member.ptr, member.size) & gathered.mask
-    while gathered.buckets[at] and not is_same(&gathered.members[gathered.buckets[at] - 1], member):
-        at = at + 1 & gathered.mask
-    return at
+    cdef uint32_t pos = <uint32_t>hash_of(member.ptr, member.size) & gathered.mask
+    while gathered.buckets[pos] and not is_same(&gathered.members[gathered.buckets[pos] - 1], member):
+        pos = pos + 1 & gathered.mask
+    return pos
 
 
 cdef void gather(PackedReader* values, int count) noexcept nogil:
     """Fill the temporary set with the members of some sets."""
     cdef PackedReader left
-    cdef uint32_t size = 16, total = 0, place
-    cdef int at
-    for at in range(count):
-        total += values[at].count
+    cdef uint32_t size = 16, total = 0, index
+    cdef int i
+    for i in range(count):
+        total += values[i].count
     while size < 2 * total:
         size *= 2
     memset(gathered.buckets, 0, size * sizeof(uint16_t))
     gathered.mask, gathered.count = size - 1, 0
-    for at in range(count):
-        left = values[at]
+    for i in range(count):
+        left = values[i]
         while left.count:
             next_string(&left, &gathered.members[gathered.count])
-            place = member_bucket(&gathered.members[gathered.count])
-            if not gathered.buckets[place]:
+            index = member_bucket(&gathered.members[gathered.count])
+            if not gathered.buckets[index]:
                 gathered.count += 1
-                gathered.buckets[place] = <uint16_t>gathered.count
+                gathered.buckets[index] = <uint16_t>gathered.count
 
 
 cdef int filter_members(int count, bint wanted) noexcept nogil:
     """Keep the chosen members that are (`wanted`) or are not in the temporary set. Return their number."""
-    cdef int at, kept = 0
-    for at in range(count):
-        if (gathered.buckets[member_bucket(&chosen_members[at])] != 0) == wanted:
-            chosen_members[kept] = chosen_members[at]
+    cdef int i, kept = 0
+    for i in range(count):
+        if (gathered.buckets[member_bucket(&chosen_members[i])] != 0) == wanted:
+            chosen_members[kept] = chosen_members[i]
             kept += 1
     return kept
 
@@ -72,16 +72,16 @@ cdef int by_number(const void* one, const void* other) noexcept nogil:
 
 cdef bint sort_integers(Engine engine, Argument* members, int count) except -1:
     """Sort members numerically if Redis would store them as an intset. Return whether it would."""
-    cdef int at
-    for at in range(count):
-        if not to_int64(members[at].ptr, members[at].size, &numbered[at].number):
+    cdef int i
+    for i in range(count):
+        if not to_int64(members[i].ptr, members[i].size, &numbered[i].number):
             return False
-        numbered[at].string = members[at]
+        numbered[i].string = members[i]
     if count > engine.core.server.packing.set_max_intset_entries:
         return False
     qsort(numbered, count, sizeof(Numbered), by_number)
-    for at in range(count):
-        members[at] = numbered[at].string
+    for i in range(count):
+        members[i] = numbered[i].string
     return True
 
 
@@ -107,16 +107,16 @@ cdef int reply_intset(Engine engine, PackedReader* value, OutputBuffer* out) exc
 cdef int combine(Engine engine, int op, PackedReader* values, int count, Argument** members) except -1:
     """Compute a union, intersection or difference. Point `members` to the result and return its size."""
     cdef PackedReader left
-    cdef int at, first = 0, found = 0
+    cdef int i, first = 0, found = 0
     members[0] = chosen_members
     if op in (SUNION, SUNIONSTORE):
         gather(values, count)
         members[0] = gathered.members
         return gathered.count
     if op not in (SDIFF, SDIFFSTORE):
-        for at in range(1, count):
-            if values[at].count < values[first].count:
-                first = at
+        for i in range(1, count):
+            if values[i].count < values[first].count:
+                first = i
     left = values[first]
     while left.count:
         next_string(&left, &chosen_members[found])
@@ -126,22 +126,22 @@ cdef int combine(Engine engine, int op, PackedReader* values, int count, Argumen
         return filter_members(found, False)
     if op == SINTERSTORE:
         sort_integers(engine, chosen_members, found)
-    for at in range(count):
-        if at != first and found:
-            gather(&values[at], 1)
+    for i in range(count):
+        if i != first and found:
+            gather(&values[i], 1)
             found = filter_members(found, True)
     return found
 
 
 cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several sets. Return False to fall back to Python; only `out` may have changed."""
-    cdef int op = request.op, count = request.count, first = 1, at
-    cdef int64_t most = 0, keys
+    cdef int op = request.op, count = request.count, first = 1, i
+    cdef int64_t maximum = 0, keys
     cdef KeyLookup[SETS_MAX_COUNT] found
     cdef PackedReader[SETS_MAX_COUNT] values
     cdef KeyLookup target
     cdef Argument* members
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef bint long = False
     if op == SMOVE:
         return move_member(engine, request, a, out)
@@ -152,7 +152,7 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer
         if count < 3 or not to_int64(a[1].ptr, a[1].size, &keys) or not 0 < keys <= count - 2:
             return False
         if keys == count - 4 and is_word(&a[count - 2], b"LIMIT", 5):
-            if not to_int64(a[count - 1].ptr, a[count - 1].size, &most) or most < 0:
+            if not to_int64(a[count - 1].ptr, a[count - 1].size, &maximum) or maximum < 0:
                 return False
         elif keys != count - 2:
             return False
@@ -160,39 +160,39 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer
     count -= first
     if not 0 < count <= SETS_MAX_COUNT:
         return False
-    for at in range(count):
-        if not lookup_key(engine, &a[first + at], &found[at]):
+    for i in range(count):
+        if not lookup_key(engine, &a[first + i], &found[i]):
             return False
-        values[at].count = 0
-        if found[at].record != NULL and found[at].record.value_size == OBJECT:
+        values[i].count = 0
+        if found[i].record != NULL and found[i].record.value_size == OBJECT:
             long = True
-        elif found[at].record != NULL and not open_record(found[at].record, SET_CODE, &values[at]):
+        elif found[i].record != NULL and not open_record(found[i].record, SET_CODE, &values[i]):
             return False
     if long:
-        return combine_large(engine, request, a, found, count, most, out)
+        return combine_large(engine, request, a, found, count, maximum, out)
     keys = count
     count = combine(engine, op, values, count, &members)
     if op == SINTERCARD:
-        add_number(out, c":", min(<int64_t>count, most) if most else count)
+        add_number(out, c":", min(<int64_t>count, maximum) if maximum else count)
     elif first == 1:
         reply_members(engine, members, count, out)
     else:
         if has_blocked_client(engine, &a[1]) or not lookup_key(engine, &a[1], &target):
             return False
-        begin_empty(&made, engine.core.scratch)
-        for at in range(count):
-            if not splice(&made, made.size, 0, &members[at]):
+        begin_empty(&builder, engine.core.scratch)
+        for i in range(count):
+            if not splice(&builder, builder.size, 0, &members[i]):
                 return False
-        made.count = count
-        if not fits(&made, SET_CODE) or (not count and target.record != NULL and not can_delete(engine)):
+        builder.count = count
+        if not fits(&builder, SET_CODE) or (not count and target.record != NULL and not can_delete(engine)):
             return False
         add_number(out, c":", count)
-    for at in range(<int>keys):
-        count_read(engine, &found[at])
+    for i in range(<int>keys):
+        count_read(engine, &found[i])
     if op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE):
         # Overwriting the destination also clears its TTL.
         target.deadline = 0
-        store_packed(engine, &target, &made, SET_CODE)
+        store_packed(engine, &target, &builder, SET_CODE)
     return True
 
 
@@ -200,7 +200,7 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
     """Run ``SMOVE source destination member``."""
     cdef KeyLookup source, target
     cdef PackedReader value, other, left
-    cdef PackedBuilder rest, made
+    cdef PackedBuilder rest, builder
     cdef Argument found
     cdef bint moves, is_new = False
     if request.count != 4 or not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target):
@@ -228,13 +228,13 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
             # not an intset.
             return False
         if target.record == NULL:
-            begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
+            begin_empty(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
         else:
-            begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
-        view(&made, &left)
+            begin_with(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
+        view(&builder, &left)
         is_new = not find_string(&left, &a[3], 1, &found)
-        made.count += is_new
-        if is_new and not (splice(&made, made.size, 0, &a[3]) and fits(&made, SET_CODE)):
+        builder.count += is_new
+        if is_new and not (splice(&builder, builder.size, 0, &a[3]) and fits(&builder, SET_CODE)):
             return False
     engine.count_lookup(source.record)
     if source.record != target.record:
@@ -242,5 +242,5 @@ cdef bint move_member(Engine engine, Request* request, Argument* a, OutputBuffer
     if moves:
         store_packed(engine, &source, &rest, SET_CODE)
         if is_new:
-            store_packed(engine, &target, &made, SET_CODE)
+            store_packed(engine, &target, &builder, SET_CODE)
     return True

@@ -46,8 +46,8 @@ cdef int deliver(object value, object group, bytes name, list found, int64_t now
 
 cdef tuple row_of(object value, tuple entry):
     """Return an entry's fields and values, or None, as `Stream.get` does."""
-    cdef Py_ssize_t number, at
-    return (<list>value.nodes[number].rows)[at] if find_entry(value, entry, &number, &at) else None
+    cdef Py_ssize_t number, pos
+    return (<list>value.nodes[number].rows)[pos] if find_entry(value, entry, &number, &pos) else None
 
 
 cdef bint run_on_group(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
@@ -92,10 +92,10 @@ cdef bint sum_pending(object group, OutputBuffer* out) except -1:
 
 cdef bint list_pending(Engine engine, Request* request, Argument* a, object group, OutputBuffer* out) except -1:
     """Run ``XPENDING key group first last count [consumer]``."""
-    cdef int64_t most = 0, elapsed
+    cdef int64_t maximum = 0, elapsed
     cdef list found = []
     pending = group.pending
-    if not 6 <= request.count <= 7 or not to_int64(a[5].ptr, a[5].size, &most) or most <= 0:
+    if not 6 <= request.count <= 7 or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0:
         return False
     first, last = parse_full_id(&a[3]), parse_full_id(&a[4])
     if first is None or last is None:
@@ -107,7 +107,7 @@ cdef bint list_pending(Engine engine, Request* request, Argument* a, object grou
         pending = consumer.pending
     for entry in pending.within(first, last):
         found.append(entry)
-        if len(found) == most:
+        if len(found) == maximum:
             break
     add_number(out, c"*", len(found))
     for entry in found:
@@ -136,8 +136,8 @@ cdef int transfer_pending(object group, tuple entry, object pending, bytes name,
 
 cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, object value, object group, OutputBuffer* out) except -1:
     """Run ``XCLAIM key group consumer idle-milliseconds id … [JUSTID]`` or ``XAUTOCLAIM … first [COUNT count] [JUSTID]``."""
-    cdef int count = request.count, at = 5
-    cdef int64_t idle = 0, most = 100, now = engine.table.now, tried = 0
+    cdef int count = request.count, i = 5
+    cdef int64_t idle = 0, maximum = 100, now = engine.table.now, tried = 0
     cdef bint just_ids, searches = request.op == XAUTOCLAIM, touched = False
     cdef list found = [], gone = [], by = None
     cdef tuple behind = ZERO
@@ -148,7 +148,7 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
     if searches:
         first = read_id(&a[5]) or (ZERO if a[5].size == 1 and a[5].ptr[0] == c"-" else None)
         if count == 8:
-            if not is_word(&a[6], b"COUNT", 5) or not to_int64(a[7].ptr, a[7].size, &most) or not 0 < most < 1 << 30:
+            if not is_word(&a[6], b"COUNT", 5) or not to_int64(a[7].ptr, a[7].size, &maximum) or not 0 < maximum < 1 << 30:
                 return False
         elif count != 6:
             return False
@@ -157,18 +157,18 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
         ids = group.pending.within(first)
     else:
         ids = []
-        while at < count:
-            entry = parse_full_id(&a[at])
-            if entry is None or a[at].size == 1:
+        while i < count:
+            entry = parse_full_id(&a[i])
+            if entry is None or a[i].size == 1:
                 return False
             ids.append(entry)
-            at += 1
+            i += 1
         if len(set(ids)) < len(ids):
             # Python applies the output limit.
             return False
     name = bytes_of(&a[3])
     for entry in ids:
-        if searches and (tried == 10 * most or len(found) + len(gone) == most):
+        if searches and (tried == 10 * maximum or len(found) + len(gone) == maximum):
             behind = entry
             break
         tried += 1
@@ -208,7 +208,7 @@ cdef int reply_ids(list ids, OutputBuffer* out) except -1:
 
 
 cdef bint redeliver(
-    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t most, OutputBuffer* out
+    Engine engine, Request* request, Argument* who, Argument* key, Record* record, object value, object group, int64_t maximum, OutputBuffer* out
 ) except -1:
     """Run XREADGROUP with an id: redeliver a consumer's unacknowledged entries."""
     cdef int64_t now = engine.table.now
@@ -220,11 +220,11 @@ cdef bint redeliver(
     pending = group.consumer(name, now).pending
     for entry in pending.within((after[0], after[1] + 1)):
         found.append(entry)
-        if len(found) == most:
+        if len(found) == maximum:
             break
     if engine.table.dirty is not None:
         by = [b"hypercache.at", b"%d" % now, b"xreadgroup", b"group", bytes_of(who), name]
-        by += [b"count", b"%d" % most, b"streams", bytes_of(key), b"%d-%d" % after]
+        by += [b"count", b"%d" % maximum, b"streams", bytes_of(key), b"%d-%d" % after]
     if engine.resp3:
         add(out, b"%1\r\n", 4)
     else:

@@ -57,11 +57,11 @@ cdef int64_t stream_memory(object value) except -1:
 cdef int add_row(object value, tuple entry, tuple row, object packing) except -1:
     """Append an entry, as `Stream.add` does."""
     cdef list nodes = value.nodes
-    cdef int64_t packed = 0, most = packing.stream_node_max_entries, most_bytes = packing.stream_node_max_bytes
+    cdef int64_t packed = 0, maximum = packing.stream_node_max_entries, most_bytes = packing.stream_node_max_bytes
     cdef object node = nodes[len(nodes) - 1] if nodes else None
     for text in row:
         packed += PyBytes_GET_SIZE(text)
-    if node is None or (most and <int64_t>node.added >= most) or <int64_t>node.size + packed >= (most_bytes or 1 << 30):
+    if node is None or (maximum and <int64_t>node.added >= maximum) or <int64_t>node.size + packed >= (most_bytes or 1 << 30):
         node = StreamNode([], [])
         nodes.append(node)
     (<list>node.ids).append(entry)
@@ -118,16 +118,16 @@ cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
 cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold] *|id field value …`` on an existing stream."""
     cdef Table table = engine.table
-    cdef int count = request.count, at, place
+    cdef int count = request.count, i, index
     cdef Trim trim
     cdef uint64_t milliseconds = table.now
     cdef list command, row = []
-    at = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
-    if at < 0 or at + 2 >= count or (count - at) % 2 == 0 or has_blocked_client(engine, &a[1]):
+    i = read_trim(a, 3 if count > 2 and is_word(&a[2], b"NOMKSTREAM", 10) else 2, count, &trim)
+    if i < 0 or i + 2 >= count or (count - i) % 2 == 0 or has_blocked_client(engine, &a[1]):
         return False
     last = value.last_id
-    if a[at].size != 1 or a[at].ptr[0] != c"*":
-        entry = read_id(&a[at])
+    if a[i].size != 1 or a[i].ptr[0] != c"*":
+        entry = read_id(&a[i])
         if entry is None or not entry > last:
             return False
     elif milliseconds > <uint64_t>last[0]:
@@ -136,8 +136,8 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
         entry = (last[0], last[1] + 1)
     else:
         return False
-    for place in range(at + 1, count):
-        row.append(engine.reader.bytes_of(&a[place]))
+    for index in range(i + 1, count):
+        row.append(engine.reader.bytes_of(&a[index]))
     add_row(value, entry, tuple(row), engine.core.server.packing)
     trimmed = apply_trim(engine, &trim, value)
     table.hits += 1
@@ -152,7 +152,7 @@ cdef bint append_entry(Engine engine, Request* request, Argument* a, Record* rec
     return True
 
 
-cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* at) except -1:
+cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* ptr) except -1:
     """Find an entry's node and its index in that node. Return False if it is absent."""
     cdef list nodes = value.nodes, ids
     cdef Py_ssize_t low = 0, high = len(nodes), middle
@@ -165,24 +165,24 @@ cdef bint find_entry(object value, tuple entry, Py_ssize_t* number, Py_ssize_t* 
     if not low:
         return False
     ids = nodes[low - 1].ids
-    number[0], at[0] = low - 1, bisect_left(ids, entry)
-    return at[0] < len(ids) and ids[at[0]] == entry
+    number[0], ptr[0] = low - 1, bisect_left(ids, entry)
+    return ptr[0] < len(ids) and ids[ptr[0]] == entry
 
 
 cdef bint delete_entry(object value, tuple entry) except -1:
     """Delete an entry, as `Stream.delete` does."""
-    cdef Py_ssize_t number, at
+    cdef Py_ssize_t number, pos
     cdef int64_t taken
-    if not find_entry(value, entry, &number, &at):
+    if not find_entry(value, entry, &number, &pos):
         return False
     node = (<list>value.nodes)[number]
-    row = (<list>node.rows).pop(at)
+    row = (<list>node.rows).pop(pos)
     taken = ROW_BYTES + len(<tuple>row) * _STRING_BYTES
     for text in <tuple>row:
         taken += PyBytes_GET_SIZE(text)
     value._bytes -= taken
     value._count -= 1
-    del (<list>node.ids)[at]
+    del (<list>node.ids)[pos]
     if not <list>node.ids:
         del (<list>value.nodes)[number]
     if entry > value.deleted_id:
@@ -192,24 +192,24 @@ cdef bint delete_entry(object value, tuple entry) except -1:
 
 cdef bint run_stream_removal(Engine engine, Request* request, Argument* a, Record* record, object value, OutputBuffer* out) except -1:
     """Run ``XDEL key id …``, ``XACK key group id …`` or ``XTRIM key MAXLEN|MINID [=|~] threshold``."""
-    cdef int op = request.op, at = 3 if op == XACK else 2
+    cdef int op = request.op, i = 3 if op == XACK else 2
     cdef int64_t gone = 0
     cdef Trim trim
     cdef list ids = []
     cdef list by = None
-    if request.count <= at:
+    if request.count <= i:
         return False
     if op == XTRIM:
-        if read_trim(a, at, request.count, &trim) != request.count:
+        if read_trim(a, i, request.count, &trim) != request.count:
             return False
         gone = apply_trim(engine, &trim, value)
     else:
-        while at < request.count:
-            entry = parse_full_id(&a[at])
-            if entry is None or a[at].size == 1:
+        while i < request.count:
+            entry = parse_full_id(&a[i])
+            if entry is None or a[i].size == 1:
                 return False
             ids.append(entry)
-            at += 1
+            i += 1
         if op == XDEL:
             for entry in ids:
                 gone += delete_entry(value, entry)
@@ -237,8 +237,8 @@ cdef bint names_one_stream(Request* request, Argument* a) noexcept nogil:
 cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XREAD`` or ``XREADGROUP GROUP group consumer`` with ``[COUNT count] [BLOCK milliseconds] STREAMS key id``."""
     cdef Table table = engine.table
-    cdef int op = request.op, count = request.count, at = 4 if op == XREADGROUP else 1, place
-    cdef int64_t most = 0, milliseconds
+    cdef int op = request.op, count = request.count, i = 4 if op == XREADGROUP else 1, index
+    cdef int64_t maximum = 0, milliseconds
     cdef bint waits = False, is_new
     cdef Argument* key = &a[count - 2]
     cdef Request one = request[0]
@@ -246,14 +246,14 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
     cdef list found
     if not names_one_stream(request, a) or (op == XREADGROUP and (count < 7 or not is_word(&a[1], b"GROUP", 5))):
         return False
-    while at < count - 3:
-        if at + 1 < count - 3 and is_word(&a[at], b"COUNT", 5) and to_int64(a[at + 1].ptr, a[at + 1].size, &most) and most > 0:
-            at += 2
+    while i < count - 3:
+        if i + 1 < count - 3 and is_word(&a[i], b"COUNT", 5) and to_int64(a[i + 1].ptr, a[i + 1].size, &maximum) and maximum > 0:
+            i += 2
         elif (
-            at + 1 < count - 3 and is_word(&a[at], b"BLOCK", 5) and to_int64(a[at + 1].ptr, a[at + 1].size, &milliseconds) and milliseconds >= 0
+            i + 1 < count - 3 and is_word(&a[i], b"BLOCK", 5) and to_int64(a[i + 1].ptr, a[i + 1].size, &milliseconds) and milliseconds >= 0
         ):
             waits = True
-            at += 2
+            i += 2
         else:
             return False
     is_new = a[count - 1].size == 1 and a[count - 1].ptr[0] == c">"
@@ -274,9 +274,9 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
         if group is None:
             return False
         if not is_new:
-            return not waits and redeliver(engine, &one, &a[2], key, record, value, group, most, out)
+            return not waits and redeliver(engine, &one, &a[2], key, record, value, group, maximum, out)
         after = group.last_id
-    found = entries_after(value, after, most)
+    found = entries_after(value, after, maximum)
     if not found and waits:
         return False
     table.hits += 1
@@ -292,7 +292,7 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
         by = None
         if table.dirty is not None:
             by = [b"hypercache.at", b"%d" % table.now, b"xreadgroup", b"group", bytes_of(&a[2]), bytes_of(&a[3])]
-            by += [b"count", b"%d" % most, b"streams", bytes_of(key), b">"]
+            by += [b"count", b"%d" % maximum, b"streams", bytes_of(key), b">"]
         commit_in_place(engine, key, request.slot, request.hashed, record, value, by)
     else:
         table.count_use(record)
@@ -313,10 +313,10 @@ cdef object read_id(Argument* text):
     return None if text.size == 1 else parse_full_id(text)
 
 
-cdef list entries_after(object value, tuple after, int64_t most):
+cdef list entries_after(object value, tuple after, int64_t maximum):
     """Return the entries after an id, up to a maximum (0: no limit)."""
     cdef list nodes = value.nodes, ids, found = []
-    cdef Py_ssize_t low = 0, high = len(nodes), middle, at
+    cdef Py_ssize_t low = 0, high = len(nodes), middle, i
     if not nodes or not (<list>nodes[high - 1].ids)[len(<list>nodes[high - 1].ids) - 1] > after:
         return found
     while low < high:
@@ -327,9 +327,9 @@ cdef list entries_after(object value, tuple after, int64_t most):
             low = middle + 1
     for middle in range(max(<Py_ssize_t>0, low - 1), len(nodes)):
         ids = nodes[middle].ids
-        for at in range(bisect_right(ids, after) if middle < low else 0, len(ids)):
-            found.append((ids[at], (<list>nodes[middle].rows)[at]))
-            if len(found) == most:
+        for i in range(bisect_right(ids, after) if middle < low else 0, len(ids)):
+            found.append((ids[i], (<list>nodes[middle].rows)[i]))
+            if len(found) == maximum:
                 return found
     return found
 
@@ -353,15 +353,15 @@ cdef int reply_stream_entry(tuple entry, tuple row, OutputBuffer* out) except -1
 cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* out) except -1:
     """Run ``XRANGE key first last [COUNT count]`` or XREVRANGE, with ``-``, ``+`` or full ids."""
     cdef int count = request.count
-    cdef int64_t most = 0
+    cdef int64_t maximum = 0
     cdef bint reverse = request.op == XREVRANGE
-    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &most) or most <= 0):
+    if count != 4 and (count != 6 or not is_word(&a[4], b"COUNT", 5) or not to_int64(a[5].ptr, a[5].size, &maximum) or maximum <= 0):
         return False
     first = parse_full_id(&a[3] if reverse else &a[2])
     last = parse_full_id(&a[2] if reverse else &a[3])
     if first is None or last is None:
         return False
-    entries = value.range(first, last, most, reverse=reverse)
+    entries = value.range(first, last, maximum, reverse=reverse)
     reply_stream_entries(entries, out)
     return True
 

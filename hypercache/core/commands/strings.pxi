@@ -208,17 +208,17 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
 
 cdef bint has_repeats(Argument* a, int first, int count) except -1:
     """Return whether any argument from ``first`` on occurs twice."""
-    cdef int at
+    cdef int i
     cdef set distinct = set()
-    for at in range(first, count):
-        distinct.add(PyBytes_FromStringAndSize(a[at].ptr, a[at].size))
+    for i in range(first, count):
+        distinct.add(PyBytes_FromStringAndSize(a[i].ptr, a[i].size))
     return len(distinct) < count - first
 
 
 cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a command on several keys."""
     cdef Table table = engine.table
-    cdef int op = request.op, count = request.count, first = 1, some = 0, at, step = 2 if key_layout(op) == KEYS_PAIRS else 1
+    cdef int op = request.op, count = request.count, first = 1, some = 0, i, step = 2 if key_layout(op) == KEYS_PAIRS else 1
     cdef int64_t number = 0
     cdef size_t size = 0
     cdef Request keys[KEYS_COUNT]
@@ -231,8 +231,8 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
     # Check all keys before changing any: if one needs Python, the whole command falls back.
     while op != MSET and first < count:
         some = engine.prepare_keys(request, first, step, keys)
-        for at in range(some):
-            if not engine.find(&keys[at], &record):
+        for i in range(some):
+            if not engine.find(&keys[i], &record):
                 return False
             if op == MGET and record != NULL:
                 if not is_string(record):
@@ -250,18 +250,18 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
     while first < count:
         if count - 1 > some * step:
             some = engine.prepare_keys(request, first, step, keys)
-        for at in range(some):
-            key = &a[first + at * step]
+        for i in range(some):
+            key = &a[first + i * step]
             if step == 2:
-                engine.set(key, key + 1, 0, keys[at].slot, keys[at].hashed)
+                engine.set(key, key + 1, 0, keys[i].slot, keys[i].hashed)
                 continue
-            record = table.find_in(keys[at].slot, keys[at].hashed, key.ptr, key.size)
+            record = table.find_in(keys[i].slot, keys[i].hashed, key.ptr, key.size)
             if op == MGET:
                 engine.reply_value(record, out)
             elif op in (DEL, UNLINK):
                 if record != NULL:
                     number += 1
-                    table.remove(key.ptr, key.size, keys[at].slot, keys[at].hashed)
+                    table.remove(key.ptr, key.size, keys[i].slot, keys[i].hashed)
                     if table.dirty is not None:
                         table.clock += 1
                         table.dirty[PyBytes_FromStringAndSize(key.ptr, key.size)] = 0
@@ -282,25 +282,25 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
 
 cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
-    cdef int at = 3, condition = 0
+    cdef int i = 3, condition = 0
     cdef bint answers = False, keeps = False, expires = False
     cdef int64_t deadline = 0
     cdef Record* record = NULL
-    while at < request.count:
-        if is_word(&a[at], b"NX", 2) and condition >= 0:
+    while i < request.count:
+        if is_word(&a[i], b"NX", 2) and condition >= 0:
             condition = 1
-        elif is_word(&a[at], b"XX", 2) and condition <= 0:
+        elif is_word(&a[i], b"XX", 2) and condition <= 0:
             condition = -1
-        elif is_word(&a[at], b"GET", 3):
+        elif is_word(&a[i], b"GET", 3):
             answers = True
-        elif is_word(&a[at], b"KEEPTTL", 7) and not expires:
+        elif is_word(&a[i], b"KEEPTTL", 7) and not expires:
             keeps = True
-        elif at + 1 < request.count and not keeps and not expires and parse_expiry(engine, &a[at], &a[at + 1], &deadline):
+        elif i + 1 < request.count and not keeps and not expires and parse_expiry(engine, &a[i], &a[i + 1], &deadline):
             expires = True
-            at += 1
+            i += 1
         else:
             return False
-        at += 1
+        i += 1
     if condition or answers or keeps:
         if not engine.find(request, &record):
             return False

@@ -201,7 +201,7 @@ cdef bint run_xinfo(Engine engine, int part, Request* request, Argument* a, Outp
 
 cdef int reply_stream_info(Engine engine, object value, OutputBuffer* out) except -1:
     cdef list nodes = value.nodes
-    cdef Py_ssize_t place, count = len(nodes)
+    cdef Py_ssize_t index, count = len(nodes)
     add_map_header(engine, 10, out)
     add_field_name(b"length", out)
     add_number(out, c":", len(value))
@@ -220,12 +220,12 @@ cdef int reply_stream_info(Engine engine, object value, OutputBuffer* out) excep
     add_id(out, (<list>nodes[0].ids)[0] if count else ZERO)
     add_field_name(b"groups", out)
     add_number(out, c":", len(<dict>value.groups))
-    for place in range(2):
-        add_field_name(b"last-entry" if place else b"first-entry", out)
+    for index in range(2):
+        add_field_name(b"last-entry" if index else b"first-entry", out)
         if count:
-            node = nodes[count - 1 if place else 0]
-            place = len(<list>node.ids) - 1 if place else 0
-            reply_stream_entry((<list>node.ids)[place], (<list>node.rows)[place], out)
+            node = nodes[count - 1 if index else 0]
+            index = len(<list>node.ids) - 1 if index else 0
+            reply_stream_entry((<list>node.ids)[index], (<list>node.rows)[index], out)
         else:
             engine.reply_nil(out)
     return 0

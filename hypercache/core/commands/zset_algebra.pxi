@@ -24,12 +24,12 @@ cdef bint run_on_sorted_sets(Engine engine, Request* request, Argument* a, Outpu
     return combine_scored(engine, request, a, out)
 
 
-cdef bint open_source(Engine engine, Request* request, int place, Source* source) except -1:
+cdef bint open_source(Engine engine, Request* request, int index, Source* source) except -1:
     """Load a key's members; those of a set get the score 1. Return False to fall back to Python."""
-    cdef Argument* key = &engine.reader.arguments[request.first + place]
+    cdef Argument* key = &engine.reader.arguments[request.first + index]
     cdef PackedReader value
     source.key = request[0]
-    source.key.first = request.first + place - 1
+    source.key.first = request.first + index - 1
     source.key.slot, source.key.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
     source.count = 0
     source.record = NULL
@@ -57,10 +57,10 @@ cdef inline void use_source(Engine engine, Source* source) noexcept:
 
 cdef bint combine_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZUNION|ZINTER|ZDIFF numkeys key … [WITHSCORES]``, ZINTERCARD or a STORE variant."""
-    cdef int op = request.op, count = request.count, at, size = 0, place
+    cdef int op = request.op, count = request.count, i, size = 0, index
     cdef bint stores = key_layout(op) == KEYS_DESTINATION_NUMKEYS, with_scores = False
     cdef int first = 2 if stores else 1
-    cdef int64_t number = 0, most = 0
+    cdef int64_t number = 0, maximum = 0
     cdef Source[SCORED_MAX_COUNT] sources
     cdef Source* order[SCORED_MAX_COUNT]
     cdef Member[MEMBERS_MAX_COUNT] found
@@ -68,35 +68,35 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, OutputBuf
         return False
     if not 1 <= number <= SCORED_MAX_COUNT or first + 1 + number > count:
         return False
-    at = first + 1 + <int>number
-    if op == ZINTERCARD and count == at + 2:
-        if not is_word(&a[at], b"LIMIT", 5) or not to_int64(a[at + 1].ptr, a[at + 1].size, &most) or most < 0:
+    i = first + 1 + <int>number
+    if op == ZINTERCARD and count == i + 2:
+        if not is_word(&a[i], b"LIMIT", 5) or not to_int64(a[i + 1].ptr, a[i + 1].size, &maximum) or maximum < 0:
             return False
-    elif not stores and op != ZINTERCARD and count == at + 1:
-        with_scores = is_word(&a[at], b"WITHSCORES", 10)
+    elif not stores and op != ZINTERCARD and count == i + 1:
+        with_scores = is_word(&a[i], b"WITHSCORES", 10)
         if not with_scores:
             return False
-    elif count != at:
+    elif count != i:
         return False
-    for at in range(<int>number):
-        if not open_source(engine, request, first + 1 + at, &sources[at]):
+    for i in range(<int>number):
+        if not open_source(engine, request, first + 1 + i, &sources[i]):
             return False
         # Order the sources by size, as Redis does: the order affects how scores are rounded.
-        place = at
-        while place and op not in (ZDIFF, ZDIFFSTORE) and order[place - 1].count > sources[at].count:
-            order[place] = order[place - 1]
-            place -= 1
-        order[place] = &sources[at]
+        index = i
+        while index and op not in (ZDIFF, ZDIFFSTORE) and order[index - 1].count > sources[i].count:
+            order[index] = order[index - 1]
+            index -= 1
+        order[index] = &sources[i]
     if op in (ZUNION, ZUNIONSTORE):
         size = unite(order, <int>number, found)
     elif op in (ZDIFF, ZDIFFSTORE):
         size = subtract(order, <int>number, found)
     else:
-        size = intersect(order, <int>number, found, most)
+        size = intersect(order, <int>number, found, maximum)
     if size < 0:
         return False
-    for at in range(<int>number):
-        use_source(engine, &sources[at])
+    for i in range(<int>number):
+        use_source(engine, &sources[i])
     if stores:
         if not store_members(engine, a, found, size):
             return False
@@ -105,8 +105,8 @@ cdef bint combine_scored(Engine engine, Request* request, Argument* a, OutputBuf
         add_number(out, c":", size)
     else:
         reply_scored(engine, found, size, with_scores, engine.resp3, out)
-    for at in range(<int>number):
-        engine.count_lookup(sources[at].record)
+    for i in range(<int>number):
+        engine.count_lookup(sources[i].record)
     return True
 
 
@@ -118,101 +118,101 @@ cdef inline double sum_of(double a, double b) noexcept nogil:
 
 cdef int put_in_order(Member* found, int count, Member* one) noexcept nogil:
     """Insert a member in order and return the new count."""
-    cdef int place = count
-    while place and (
-        found[place - 1].score > one.score or (found[place - 1].score == one.score and comes_before(&one.string, &found[place - 1].string))
+    cdef int index = count
+    while index and (
+        found[index - 1].score > one.score or (found[index - 1].score == one.score and comes_before(&one.string, &found[index - 1].string))
     ):
-        found[place] = found[place - 1]
-        place -= 1
-    found[place] = one[0]
+        found[index] = found[index - 1]
+        index -= 1
+    found[index] = one[0]
     return count + 1
 
 
 cdef int unite(Source** sources, int number, Member* found) noexcept nogil:
     """Compute the union. Return its size, or -1 if it is too large."""
     cdef Member[MEMBERS_MAX_COUNT] all
-    cdef int size = 0, at, place, there
-    for at in range(number):
-        for place in range(sources[at].count):
-            there = member_index(all, size, &sources[at].members[place].string) if at else -1
+    cdef int size = 0, i, index, there
+    for i in range(number):
+        for index in range(sources[i].count):
+            there = member_index(all, size, &sources[i].members[index].string) if i else -1
             if there >= 0:
-                all[there].score = sum_of(all[there].score, sources[at].members[place].score)
+                all[there].score = sum_of(all[there].score, sources[i].members[index].score)
                 continue
             if size == MEMBERS_MAX_COUNT:
                 return -1
-            all[size] = sources[at].members[place]
+            all[size] = sources[i].members[index]
             size += 1
-    for at in range(size):
-        put_in_order(found, at, &all[at])
+    for i in range(size):
+        put_in_order(found, i, &all[i])
     return size
 
 
 cdef int subtract(Source** sources, int number, Member* found) noexcept nogil:
     """Compute the difference and return its size."""
-    cdef int size = 0, at, place
-    for place in range(sources[0].count):
-        at = 1
-        while at < number and member_index(sources[at].members, sources[at].count, &sources[0].members[place].string) < 0:
-            at += 1
-        if at == number:
-            size = put_in_order(found, size, &sources[0].members[place])
+    cdef int size = 0, pos, index
+    for index in range(sources[0].count):
+        pos = 1
+        while pos < number and member_index(sources[pos].members, sources[pos].count, &sources[0].members[index].string) < 0:
+            pos += 1
+        if pos == number:
+            size = put_in_order(found, size, &sources[0].members[index])
     return size
 
 
-cdef int intersect(Source** sources, int number, Member* found, int64_t most) noexcept nogil:
+cdef int intersect(Source** sources, int number, Member* found, int64_t maximum) noexcept nogil:
     """Compute the intersection, up to a maximum size (0: no limit). Return its size."""
-    cdef int size = 0, at, place, there
+    cdef int size = 0, pos, index, there
     cdef Member one
-    for place in range(sources[0].count):
-        one = sources[0].members[place]
-        at = 1
-        while at < number:
-            there = member_index(sources[at].members, sources[at].count, &one.string)
+    for index in range(sources[0].count):
+        one = sources[0].members[index]
+        pos = 1
+        while pos < number:
+            there = member_index(sources[pos].members, sources[pos].count, &one.string)
             if there < 0:
                 break
-            one.score = sum_of(one.score, sources[at].members[there].score)
-            at += 1
-        if at == number:
+            one.score = sum_of(one.score, sources[pos].members[there].score)
+            pos += 1
+        if pos == number:
             size = put_in_order(found, size, &one)
-            if size == most:
+            if size == maximum:
                 break
     return size
 
 
 cdef int reply_scored(Engine engine, Member* members, int count, bint with_scores, bint nested, OutputBuffer* out) except -1:
     """Reply with members and, optionally, their scores. With `nested`, each pair is an array."""
-    cdef int at
+    cdef int i
     add_number(out, c"*", 2 * count if with_scores and not nested else count)
-    for at in range(count):
+    for i in range(count):
         if with_scores and nested:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, members[at].string.ptr, members[at].string.size)
+        add_bulk(out, members[i].string.ptr, members[i].string.size)
         if with_scores:
-            reply_score(engine, members[at].score, out)
+            reply_score(engine, members[i].score, out)
     return 0
 
 
 cdef bint store_members(Engine engine, Argument* a, Member* members, int count) except -1:
     """Store a sorted set at the first key, or delete the key if it is empty. Return False to fall back to Python."""
-    cdef PackedBuilder made
-    cdef int at
+    cdef PackedBuilder builder
+    cdef int i
     cdef uint32_t slot = slot_of(a[1].ptr, a[1].size)
     cdef uint64_t hashed = hash_of(a[1].ptr, a[1].size)
     if count > <int>COMPACT_MAX_COUNT or has_blocked_client(engine, &a[1]):
         return False
-    begin_empty(&made, engine.core.scratch)
-    for at in range(count):
-        if not splice(&made, made.size, 0, &members[at].string, &members[at].score):
+    begin_empty(&builder, engine.core.scratch)
+    for i in range(count):
+        if not splice(&builder, builder.size, 0, &members[i].string, &members[i].score):
             return False
-        made.count += 2
-    return put_sorted_set(engine, &a[1], slot, hashed, &made, 0)
+        builder.count += 2
+    return put_sorted_set(engine, &a[1], slot, hashed, &builder, 0)
 
 
-cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* made, int64_t deadline) except -1:
+cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, int64_t deadline) except -1:
     """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone."""
     cdef Argument text
-    if made.count:
-        finish(made, ZSET_CODE, &text)
+    if builder.count:
+        finish(builder, ZSET_CODE, &text)
         engine.set(key, &text, deadline, slot, hashed, PACKED)
     elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
         if not can_delete(engine):
@@ -246,11 +246,11 @@ cdef bint store_range(Engine engine, Request* request, Argument* a, OutputBuffer
 
 cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``ZMPOP numkeys key … MIN|MAX [COUNT count]``, or BZMPOP, BZPOPMIN or BZPOPMAX if they need not block."""
-    cdef int op = request.op, count = request.count, first = 1, last = count - 1, at, size, place
-    cdef int64_t number = 0, most = 1, timeout = 0
+    cdef int op = request.op, count = request.count, first = 1, last = count - 1, i, size, index
+    cdef int64_t number = 0, maximum = 1, timeout = 0
     cdef bint highest = op == BZPOPMAX, nested = op in (ZMPOP, BZMPOP)
     cdef Source source
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef PackedReader value
     cdef Member[MEMBERS_MAX_COUNT] members
     cdef Member[MEMBERS_MAX_COUNT] taken
@@ -267,54 +267,54 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer*
         if not highest and not is_word(&a[last], b"MIN", 3):
             return False
         if count == last + 3:
-            if not is_word(&a[last + 1], b"COUNT", 5) or not to_int64(a[last + 2].ptr, a[last + 2].size, &most) or most <= 0:
+            if not is_word(&a[last + 1], b"COUNT", 5) or not to_int64(a[last + 2].ptr, a[last + 2].size, &maximum) or maximum <= 0:
                 return False
         elif count != last + 1:
             return False
-    at = first
-    while at < last:
-        if not open_source(engine, request, at, &source):
+    i = first
+    while i < last:
+        if not open_source(engine, request, i, &source):
             if source.record == NULL or source.record.value_size != OBJECT:
                 return False
-            if not pop_large_scored(engine, &a[at], &source, most, highest, nested, out):
+            if not pop_large_scored(engine, &a[i], &source, maximum, highest, nested, out):
                 return False
-            engine.table.misses += at - first
+            engine.table.misses += i - first
             engine.table.hits += 1
             return True
         if source.record != NULL:
             break
-        at += 1
-    if at == last and op == ZMPOP:
-        engine.table.misses += at - first
+        i += 1
+    if i == last and op == ZMPOP:
+        engine.table.misses += i - first
         if engine.resp3:
             add(out, b"_\r\n", 3)
         else:
             add(out, b"*-1\r\n", 5)
         return True
-    if at == last or not open_record(source.record, ZSET_CODE, &value):
+    if i == last or not open_record(source.record, ZSET_CODE, &value):
         return False
-    begin_with(&made, engine.core.scratch, &value)
-    view(&made, &value)
+    begin_with(&builder, engine.core.scratch, &value)
+    view(&builder, &value)
     size = load_members(&value, members)
-    most = min(most, size)
-    span.begin = size - most if highest else 0
-    span.end = span.begin + most
-    for place in range(<int>most):
-        taken[place] = members[span.end - 1 - place if highest else place]
+    maximum = min(maximum, size)
+    span.begin = size - maximum if highest else 0
+    span.end = span.begin + maximum
+    for index in range(<int>maximum):
+        taken[index] = members[span.end - 1 - index if highest else index]
     if nested:
         add(out, b"*2\r\n", 4)
-        add_bulk(out, a[at].ptr, a[at].size)
-        reply_scored(engine, taken, <int>most, True, True, out)
+        add_bulk(out, a[i].ptr, a[i].size)
+        reply_scored(engine, taken, <int>maximum, True, True, out)
     else:
         add(out, b"*3\r\n", 4)
-        add_bulk(out, a[at].ptr, a[at].size)
+        add_bulk(out, a[i].ptr, a[i].size)
         add_bulk(out, taken[0].string.ptr, taken[0].string.size)
         reply_score(engine, taken[0].score, out)
-    cut_members(&made, members, &span)
-    if not put_sorted_set(engine, &a[at], source.key.slot, source.key.hashed, &made, deadline_of(source.record)):
+    cut_members(&builder, members, &span)
+    if not put_sorted_set(engine, &a[i], source.key.slot, source.key.hashed, &builder, deadline_of(source.record)):
         out.size = replies
         return False
-    engine.table.misses += at - first
+    engine.table.misses += i - first
     engine.table.hits += 1
     return True
 

@@ -51,25 +51,25 @@ cdef inline size_t element_bytes(size_t size) noexcept nogil:
     return size + (2 if size < LONG_ELEMENT else 10)
 
 
-cdef inline void write_element(char* at, Argument* text) noexcept nogil:
+cdef inline void write_element(char* ptr, Argument* text) noexcept nogil:
     cdef uint32_t size = <uint32_t>text.size
     if size < LONG_ELEMENT:
-        at[0] = at[size + 1] = <char>size
-        memcpy(at + 1, text.ptr, size)
+        ptr[0] = ptr[size + 1] = <char>size
+        memcpy(ptr + 1, text.ptr, size)
         return
-    at[0] = at[size + 9] = <char>LONG_ELEMENT
-    memcpy(at + 1, &size, 4)
-    memcpy(at + 5, text.ptr, size)
-    memcpy(at + 5 + size, &size, 4)
+    ptr[0] = ptr[size + 9] = <char>LONG_ELEMENT
+    memcpy(ptr + 1, &size, 4)
+    memcpy(ptr + 5, text.ptr, size)
+    memcpy(ptr + 5 + size, &size, 4)
 
 
-cdef inline void read_element(char* at, Argument* text) noexcept nogil:
+cdef inline void read_element(char* ptr, Argument* text) noexcept nogil:
     """Read the element that starts at a pointer."""
-    cdef uint32_t size = <uint8_t>at[0]
+    cdef uint32_t size = <uint8_t>ptr[0]
     if size == LONG_ELEMENT:
-        memcpy(&size, at + 1, 4)
-        at += 4
-    text.ptr, text.size = at + 1, size
+        memcpy(&size, ptr + 1, 4)
+        ptr += 4
+    text.ptr, text.size = ptr + 1, size
 
 
 cdef inline size_t bytes_before(char* end) noexcept nogil:
@@ -85,11 +85,11 @@ cdef void free_chunks(ChunkList* chunks) noexcept nogil:
         pass
 
 
-cdef bint free_some_chunks(ChunkList* chunks, uint32_t most) noexcept nogil:
+cdef bint free_some_chunks(ChunkList* chunks, uint32_t maximum) noexcept nogil:
     """Free up to `maximum` chunks, leaving the list unusable. Return whether any remain."""
-    while chunks.used and most:
+    while chunks.used and maximum:
         chunks.used -= 1
-        most -= 1
+        maximum -= 1
         hc_free(chunks.ptr[chunks.first + chunks.used])
     if not chunks.used:
         free(chunks.ptr)
@@ -99,12 +99,12 @@ cdef bint free_some_chunks(ChunkList* chunks, uint32_t most) noexcept nogil:
 
 cdef bint copy_chunks(ChunkList* chunks, ChunkList* copy) noexcept nogil:
     """Copy a list into an empty one. Return False if out of memory."""
-    cdef uint32_t at
+    cdef uint32_t i
     cdef Chunk* chunk
     cdef Chunk* other
-    for at in range(chunks.used):
-        chunk = chunk_at(chunks, at)
-        other = insert_chunk(copy, at, chunk.capacity)
+    for i in range(chunks.used):
+        chunk = chunk_at(chunks, i)
+        other = insert_chunk(copy, i, chunk.capacity)
         if other == NULL:
             return False
         other.begin, other.end, other.count = chunk.begin, chunk.end, chunk.count
@@ -113,47 +113,47 @@ cdef bint copy_chunks(ChunkList* chunks, ChunkList* copy) noexcept nogil:
     return True
 
 
-cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t room) noexcept nogil:
+cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noexcept nogil:
     """Insert an empty chunk. Return NULL if out of memory."""
     cdef uint32_t places, first
-    cdef Chunk** at
+    cdef Chunk** ptr
     cdef Chunk* chunk
-    if room > <size_t>0xFFFFFFFF:
+    if capacity > <size_t>0xFFFFFFFF:
         return NULL
     if (which or not chunks.first) and chunks.first + chunks.used == chunks.capacity:
         places = 2 * chunks.used + 4
         first = (places - chunks.used) // 2
-        at = <Chunk**>malloc(places * sizeof(Chunk*))
-        if at == NULL:
+        ptr = <Chunk**>malloc(places * sizeof(Chunk*))
+        if ptr == NULL:
             return NULL
         if chunks.used:
-            memcpy(&at[first], &chunks.ptr[chunks.first], chunks.used * sizeof(Chunk*))
+            memcpy(&ptr[first], &chunks.ptr[chunks.first], chunks.used * sizeof(Chunk*))
         free(chunks.ptr)
         chunks.bytes_used += (places - <Py_ssize_t>chunks.capacity) * <Py_ssize_t>sizeof(Chunk*)
-        chunks.ptr, chunks.first, chunks.capacity = at, first, places
-    chunk = <Chunk*>hc_alloc(sizeof(Chunk) + room)
+        chunks.ptr, chunks.first, chunks.capacity = ptr, first, places
+    chunk = <Chunk*>hc_alloc(sizeof(Chunk) + capacity)
     if chunk == NULL:
         return NULL
     if not which and chunks.first:
         chunks.first -= 1
     else:
-        at = &chunks.ptr[chunks.first + which]
-        memmove(at + 1, at, (chunks.used - which) * sizeof(Chunk*))
+        ptr = &chunks.ptr[chunks.first + which]
+        memmove(ptr + 1, ptr, (chunks.used - which) * sizeof(Chunk*))
     chunks.ptr[chunks.first + which] = chunk
     chunks.used += 1
-    chunks.bytes_used += allocation_size(sizeof(Chunk) + room)
+    chunks.bytes_used += allocation_size(sizeof(Chunk) + capacity)
     chunk.begin = chunk.end = chunk.count = 0
-    chunk.capacity = <uint32_t>room
+    chunk.capacity = <uint32_t>capacity
     return chunk
 
 
 cdef void remove_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
-    cdef Chunk** at = &chunks.ptr[chunks.first + which]
-    chunks.bytes_used -= allocation_size(sizeof(Chunk) + at[0].capacity)
-    hc_free(at[0])
+    cdef Chunk** ptr = &chunks.ptr[chunks.first + which]
+    chunks.bytes_used -= allocation_size(sizeof(Chunk) + ptr[0].capacity)
+    hc_free(ptr[0])
     chunks.used -= 1
     if which:
-        memmove(at, at + 1, (chunks.used - which) * sizeof(Chunk*))
+        memmove(ptr, ptr + 1, (chunks.used - which) * sizeof(Chunk*))
     else:
         chunks.first += 1
 
@@ -214,31 +214,31 @@ cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept no
             count -= 1
 
 
-cdef ListPosition element_at(ChunkList* chunks, int64_t place) noexcept nogil:
+cdef ListPosition element_at(ChunkList* chunks, int64_t index) noexcept nogil:
     """Find the element with a valid index, starting at the nearer end."""
     cdef ListPosition element
     cdef Argument text
     cdef Chunk* chunk
-    cdef int64_t left = chunks.total - place
+    cdef int64_t left = chunks.total - index
     element.chunk = 0
-    if place < left:
-        while place >= chunk_at(chunks, element.chunk).count:
-            place -= chunk_at(chunks, element.chunk).count
+    if index < left:
+        while index >= chunk_at(chunks, element.chunk).count:
+            index -= chunk_at(chunks, element.chunk).count
             element.chunk += 1
     else:
         element.chunk = chunks.used - 1
         while left > chunk_at(chunks, element.chunk).count:
             left -= chunk_at(chunks, element.chunk).count
             element.chunk -= 1
-        place = chunk_at(chunks, element.chunk).count - left
+        index = chunk_at(chunks, element.chunk).count - left
     chunk = chunk_at(chunks, element.chunk)
-    left = chunk.count - place
-    if place < left:
+    left = chunk.count - index
+    if index < left:
         element.offset = chunk.begin
-        while place:
+        while index:
             read_element(chunk_data(chunk) + element.offset, &text)
             element.offset += <uint32_t>element_bytes(text.size)
-            place -= 1
+            index -= 1
     else:
         element.offset = chunk.end
         while left:
@@ -262,15 +262,15 @@ cdef inline bint next_element(ChunkList* chunks, ListPosition* element, Argument
     return True
 
 
-cdef Chunk* realloc_chunk(ChunkList* chunks, uint32_t which, size_t room) noexcept nogil:
+cdef Chunk* realloc_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noexcept nogil:
     """Reallocate a chunk with its elements at the start. If out of memory, return NULL and change nothing."""
     cdef Chunk* chunk = chunk_at(chunks, which)
-    cdef Chunk* other = <Chunk*>hc_alloc(sizeof(Chunk) + room) if room <= <size_t>0xFFFFFFFF else NULL
+    cdef Chunk* other = <Chunk*>hc_alloc(sizeof(Chunk) + capacity) if capacity <= <size_t>0xFFFFFFFF else NULL
     if other == NULL:
         return NULL
-    other.begin, other.end, other.capacity, other.count = 0, chunk.end - chunk.begin, <uint32_t>room, chunk.count
+    other.begin, other.end, other.capacity, other.count = 0, chunk.end - chunk.begin, <uint32_t>capacity, chunk.count
     memcpy(chunk_data(other), chunk_data(chunk) + chunk.begin, other.end)
-    chunks.bytes_used += allocation_size(sizeof(Chunk) + room) - allocation_size(sizeof(Chunk) + chunk.capacity)
+    chunks.bytes_used += allocation_size(sizeof(Chunk) + capacity) - allocation_size(sizeof(Chunk) + chunk.capacity)
     chunks.ptr[chunks.first + which] = other
     hc_free(chunk)
     return other
@@ -279,29 +279,29 @@ cdef Chunk* realloc_chunk(ChunkList* chunks, uint32_t which, size_t room) noexce
 cdef void trim_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
     """Shrink a chunk that is under 25% full. If out of memory, leave it unchanged."""
     cdef Chunk* chunk = chunk_at(chunks, which)
-    cdef size_t room = chunk.end - chunk.begin
+    cdef size_t buffer = chunk.end - chunk.begin
     if not which or which + 1 == chunks.used:
         # Keep space for pushes in the end chunks.
-        room = max(room, <size_t>CHUNK_CAPACITY_BYTES)
-    if chunk.capacity > 4 * room:
-        realloc_chunk(chunks, which, room)
+        buffer = max(buffer, <size_t>CHUNK_CAPACITY_BYTES)
+    if chunk.capacity > 4 * buffer:
+        realloc_chunk(chunks, which, buffer)
 
 
 cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, Argument* text) noexcept nogil:
     """Replace some bytes with an element (NULL: none). Return False if out of memory. The caller updates the counts."""
     cdef Chunk* chunk = chunk_at(chunks, element.chunk)
     cdef size_t size = 0 if text == NULL else element_bytes(text.size)
-    cdef char* at
+    cdef char* ptr
     if chunk.end + size - gone > chunk.capacity:
         element.offset -= chunk.begin
         chunk = realloc_chunk(chunks, element.chunk, max(<size_t>CHUNK_CAPACITY_BYTES, chunk.end - chunk.begin + size - gone))
         if chunk == NULL:
             return False
-    at = chunk_data(chunk) + element.offset
-    memmove(at + size, at + gone, chunk.end - element.offset - gone)
+    ptr = chunk_data(chunk) + element.offset
+    memmove(ptr + size, ptr + gone, chunk.end - element.offset - gone)
     chunk.end += <uint32_t>size - <uint32_t>gone
     if text != NULL:
-        write_element(at, text)
+        write_element(ptr, text)
     return True
 
 
@@ -309,19 +309,19 @@ cdef void split_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
     """Split a chunk that insertions have made too large. If out of memory, leave it unchanged."""
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef Chunk* other
-    cdef uint32_t at = chunk.begin, count = 0, size
+    cdef uint32_t pos = chunk.begin, count = 0, size
     cdef Argument text
     if chunk.count < 2 or chunk.end - chunk.begin <= 2 * CHUNK_CAPACITY_BYTES:
         return
-    while count < chunk.count - 1 and at - chunk.begin < (chunk.end - chunk.begin) // 2:
-        read_element(chunk_data(chunk) + at, &text)
-        at += <uint32_t>element_bytes(text.size)
+    while count < chunk.count - 1 and pos - chunk.begin < (chunk.end - chunk.begin) // 2:
+        read_element(chunk_data(chunk) + pos, &text)
+        pos += <uint32_t>element_bytes(text.size)
         count += 1
-    size = chunk.end - at
+    size = chunk.end - pos
     other = insert_chunk(chunks, which + 1, max(<size_t>size, <size_t>CHUNK_CAPACITY_BYTES))
     if other == NULL:
         return
-    memcpy(chunk_data(other), chunk_data(chunk) + at, size)
+    memcpy(chunk_data(other), chunk_data(chunk) + pos, size)
     other.end, other.count = size, chunk.count - count
-    chunk.end, chunk.count = at, count
+    chunk.end, chunk.count = pos, count
     trim_chunk(chunks, which)

@@ -75,7 +75,7 @@ cdef void dict_free(Dict* rows) noexcept nogil:
         pass
 
 
-cdef bint dict_free_some(Dict* rows, uint32_t most) noexcept nogil:
+cdef bint dict_free_some(Dict* rows, uint32_t maximum) noexcept nogil:
     """Free up to `maximum` entries, leaving the dict unusable. Return whether any remain."""
     cdef uint32_t part
     if rows.shards != NULL:
@@ -83,9 +83,9 @@ cdef bint dict_free_some(Dict* rows, uint32_t most) noexcept nogil:
             free(rows.shards[part].ptr)
         free(rows.shards)
         rows.shards = NULL
-    while rows.count and most:
+    while rows.count and maximum:
         rows.count -= 1
-        most -= 1
+        maximum -= 1
         hc_free(rows.ptr[rows.count])
     if not rows.count:
         free(rows.ptr)
@@ -96,18 +96,18 @@ cdef bint dict_free_some(Dict* rows, uint32_t most) noexcept nogil:
 cdef inline uint64_t* dict_bucket(Dict* rows, uint64_t hashed, Argument* text) noexcept nogil:
     """Return a member's bucket, or the empty bucket where it would be inserted."""
     cdef DictShard* part = shard_for(rows, hashed)
-    cdef uint32_t at = home_bucket(hashed, part.mask + 1)
+    cdef uint32_t pos = home_bucket(hashed, part.mask + 1)
     cdef uint64_t entry
     cdef DictEntry* row
     while True:
-        entry = part.ptr[at]
+        entry = part.ptr[pos]
         if not entry:
-            return &part.ptr[at]
+            return &part.ptr[pos]
         if entry >> 48 == hashed >> 48:
             row = bucket_entry(entry)
             if row.size == text.size and not memcmp(entry_member(row), text.ptr, text.size):
-                return &part.ptr[at]
-        at = (at + 1) & part.mask
+                return &part.ptr[pos]
+        pos = (pos + 1) & part.mask
 
 
 cdef inline DictEntry* dict_find(Dict* rows, Argument* text) noexcept nogil:
@@ -118,13 +118,13 @@ cdef inline DictEntry* dict_find(Dict* rows, Argument* text) noexcept nogil:
 cdef bint resize_shard(Dict* rows, DictShard* part, uint32_t size) noexcept nogil:
     """Rehash a shard into `size` buckets, a power of two. Return False if out of memory."""
     cdef uint64_t* entries = <uint64_t*>calloc(size, sizeof(uint64_t))
-    cdef uint32_t at
+    cdef uint32_t i
     if entries == NULL:
         return False
     if part.ptr != NULL:
-        for at in range(part.mask + 1):
-            if part.ptr[at]:
-                add_entry(entries, size, part.ptr[at])
+        for i in range(part.mask + 1):
+            if part.ptr[i]:
+                add_entry(entries, size, part.ptr[i])
         free(part.ptr)
         rows.bytes_used -= allocation_size((part.mask + 1) * sizeof(uint64_t))
     part.ptr, part.mask = entries, size - 1
@@ -137,33 +137,33 @@ cdef bint shard_index(Dict* rows) noexcept nogil:
     cdef DictShard* parts = <DictShard*>calloc(PARTS_COUNT, sizeof(DictShard))
     cdef DictShard* whole = rows.shards
     cdef DictShard* part
-    cdef uint32_t at, to, size = 2 * SHARDED_COUNT // PARTS_COUNT
+    cdef uint32_t i, to, size = 2 * SHARDED_COUNT // PARTS_COUNT
     cdef uint64_t hashed
     if parts == NULL:
         return False
-    for at in range(PARTS_COUNT):
-        if not resize_shard(rows, &parts[at], size):
-            for to in range(at):
+    for i in range(PARTS_COUNT):
+        if not resize_shard(rows, &parts[i], size):
+            for to in range(i):
                 free(parts[to].ptr)
-            rows.bytes_used -= at * allocation_size(size * sizeof(uint64_t))
+            rows.bytes_used -= i * allocation_size(size * sizeof(uint64_t))
             free(parts)
             return False
     rows.shards, rows.shard_mask = parts, PARTS_COUNT - 1
-    for at in range(rows.count):
-        hashed = hash_of(entry_member(rows.ptr[at]), rows.ptr[at].size)
+    for i in range(rows.count):
+        hashed = hash_of(entry_member(rows.ptr[i]), rows.ptr[i].size)
         part = shard_for(rows, hashed)
         if 4 * part.used >= 3 * part.mask and not resize_shard(rows, part, 2 * (part.mask + 1)):
             break
-        add_entry(part.ptr, part.mask + 1, make_bucket(rows.ptr[at], hashed))
+        add_entry(part.ptr, part.mask + 1, make_bucket(rows.ptr[i], hashed))
         part.used += 1
     else:
         rows.bytes_used -= allocation_size((whole.mask + 1) * sizeof(uint64_t))
         free(whole.ptr)
         free(whole)
         return True
-    for at in range(PARTS_COUNT):
-        rows.bytes_used -= allocation_size((parts[at].mask + 1) * sizeof(uint64_t))
-        free(parts[at].ptr)
+    for i in range(PARTS_COUNT):
+        rows.bytes_used -= allocation_size((parts[i].mask + 1) * sizeof(uint64_t))
+        free(parts[i].ptr)
     free(parts)
     rows.shards, rows.shard_mask = whole, 0
     return False
@@ -171,18 +171,18 @@ cdef bint shard_index(Dict* rows) noexcept nogil:
 
 cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* text, size_t behind) noexcept nogil:
     """Add a member that is not yet present, with space for its payload. Return NULL if out of memory."""
-    cdef uint32_t room
+    cdef uint32_t capacity
     cdef size_t size = DICT_ENTRY_HEAD_BYTES + text.size + behind
     cdef DictShard* part
-    cdef DictEntry** at
+    cdef DictEntry** ptr
     cdef DictEntry* row
     if rows.count == rows.capacity:
-        room = rows.capacity + rows.capacity // 2 if rows.capacity else DICT_MIN_CAPACITY
-        at = <DictEntry**>realloc(rows.ptr, room * sizeof(DictEntry*)) if room > rows.capacity else NULL
-        if at == NULL:
+        capacity = rows.capacity + rows.capacity // 2 if rows.capacity else DICT_MIN_CAPACITY
+        ptr = <DictEntry**>realloc(rows.ptr, capacity * sizeof(DictEntry*)) if capacity > rows.capacity else NULL
+        if ptr == NULL:
             return NULL
-        rows.bytes_used += allocation_size(room * sizeof(DictEntry*)) - (allocation_size(rows.capacity * sizeof(DictEntry*)) if rows.capacity else 0)
-        rows.ptr, rows.capacity = at, room
+        rows.bytes_used += allocation_size(capacity * sizeof(DictEntry*)) - (allocation_size(rows.capacity * sizeof(DictEntry*)) if rows.capacity else 0)
+        rows.ptr, rows.capacity = ptr, capacity
     if rows.count >= SHARDED_COUNT and not rows.shard_mask and not shard_index(rows):
         return NULL
     part = shard_for(rows, hashed)
@@ -223,10 +223,10 @@ cdef DictEntry* dict_unlink(Dict* rows, Argument* text) noexcept nogil:
 
 
 cdef void dict_shrink(Dict* rows) noexcept nogil:
-    cdef DictEntry** at = <DictEntry**>realloc(rows.ptr, rows.capacity // 2 * sizeof(DictEntry*))
-    if at != NULL:
+    cdef DictEntry** ptr = <DictEntry**>realloc(rows.ptr, rows.capacity // 2 * sizeof(DictEntry*))
+    if ptr != NULL:
         rows.bytes_used -= allocation_size(rows.capacity * sizeof(DictEntry*)) - allocation_size(rows.capacity // 2 * sizeof(DictEntry*))
-        rows.ptr, rows.capacity = at, rows.capacity // 2
+        rows.ptr, rows.capacity = ptr, rows.capacity // 2
 
 
 cdef inline void dict_free_entry(Dict* rows, DictEntry* row, size_t behind) noexcept nogil:
@@ -241,7 +241,7 @@ cdef inline void view_member(DictEntry* row, Argument* text) noexcept nogil:
 
 cdef bint dict_copy(Dict* rows, Dict* copy, size_t (*behind)(DictEntry*) noexcept nogil) noexcept nogil:
     """Copy a dict, given a function that returns an entry's payload size. Return False if out of memory."""
-    cdef uint32_t at, place
+    cdef uint32_t i, index
     cdef uint64_t entry
     cdef size_t size
     cdef DictShard* part
@@ -251,22 +251,22 @@ cdef bint dict_copy(Dict* rows, Dict* copy, size_t (*behind)(DictEntry*) noexcep
     if copy.shards == NULL or (copy.ptr == NULL and rows.capacity):
         return False
     copy.shard_mask, copy.capacity, copy.bytes_used = rows.shard_mask, rows.capacity, rows.bytes_used
-    for at in range(rows.count):
-        size = DICT_ENTRY_HEAD_BYTES + rows.ptr[at].size + behind(rows.ptr[at])
-        copy.ptr[at] = <DictEntry*>hc_alloc(usable_size(size))
-        if copy.ptr[at] == NULL:
+    for i in range(rows.count):
+        size = DICT_ENTRY_HEAD_BYTES + rows.ptr[i].size + behind(rows.ptr[i])
+        copy.ptr[i] = <DictEntry*>hc_alloc(usable_size(size))
+        if copy.ptr[i] == NULL:
             return False
-        memcpy(copy.ptr[at], rows.ptr[at], size)
+        memcpy(copy.ptr[i], rows.ptr[i], size)
         copy.count += 1
-    for at in range(rows.shard_mask + 1):
-        part = &copy.shards[at]
-        part.mask, part.used = rows.shards[at].mask, rows.shards[at].used
+    for i in range(rows.shard_mask + 1):
+        part = &copy.shards[i]
+        part.mask, part.used = rows.shards[i].mask, rows.shards[i].used
         part.ptr = <uint64_t*>malloc((part.mask + 1) * sizeof(uint64_t))
         if part.ptr == NULL:
             return False
-        for place in range(part.mask + 1):
-            entry = rows.shards[at].ptr[place]
-            part.ptr[place] = make_bucket(copy.ptr[bucket_entry(entry).index], entry) if entry else 0
+        for index in range(part.mask + 1):
+            entry = rows.shards[i].ptr[index]
+            part.ptr[index] = make_bucket(copy.ptr[bucket_entry(entry).index], entry) if entry else 0
     return True
 
 

@@ -48,18 +48,18 @@ cdef struct PackedReader:
 
 cdef inline bint open_packed(const char* text, size_t size, int code, PackedReader* value) noexcept nogil:
     """Start reading a packed value. Return False if it has another type."""
-    cdef const uint8_t* at = <const uint8_t*>text
-    if size < 2 or at[0] != code:
+    cdef const uint8_t* ptr = <const uint8_t*>text
+    if size < 2 or ptr[0] != code:
         return False
-    value.end = at + size
-    if at[1] & 0xF0 == ARRAY:
-        value.count = at[1] & 15
-        value.ptr = at + 2
+    value.end = ptr + size
+    if ptr[1] & 0xF0 == ARRAY:
+        value.count = ptr[1] & 15
+        value.ptr = ptr + 2
         return True
-    if at[1] != ARRAY_16 or size < 4:
+    if ptr[1] != ARRAY_16 or size < 4:
         return False
-    value.count = at[2] << 8 | at[3]
-    value.ptr = at + 4
+    value.count = ptr[2] << 8 | ptr[3]
+    value.ptr = ptr + 4
     return True
 
 
@@ -75,12 +75,12 @@ cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexce
     cdef PackedReader left
     cdef Argument text
     cdef uint32_t count
-    cdef const uint8_t* at = <const uint8_t*>value_ptr(record)
+    cdef const uint8_t* ptr = <const uint8_t*>value_ptr(record)
     cdef size_t size
     # The value is two arrays: fields with their values, then deadlines (`hypercache.values.expiring_hashes`).
-    if record.value_size < PACKED or record.value_size == OBJECT or at[0] != EXPIRING_CODE:
+    if record.value_size < PACKED or record.value_size == OBJECT or ptr[0] != EXPIRING_CODE:
         return False
-    if not open_packed(<const char*>at + 1, value_size(record) - 1, ARRAY | 2, value):
+    if not open_packed(<const char*>ptr + 1, value_size(record) - 1, ARRAY | 2, value):
         return False
     left, count = value[0], value.count // 2
     while left.count:
@@ -89,12 +89,12 @@ cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexce
         next_string(&left, &text)
         if left.ptr >= left.end:
             return False
-    at = left.ptr + (1 if count < 16 else 3)
-    while count and at < left.end:
-        size = 9 if at[0] == 0xCF else 1
-        if (at[0] and size == 1) or at + size > left.end or (size == 9 and <int64_t>hc_u64(at + 1) <= now):
+    ptr = left.ptr + (1 if count < 16 else 3)
+    while count and ptr < left.end:
+        size = 9 if ptr[0] == 0xCF else 1
+        if (ptr[0] and size == 1) or ptr + size > left.end or (size == 9 and <int64_t>hc_u64(ptr + 1) <= now):
             return False
-        at += size
+        ptr += size
         count -= 1
     value.end = left.ptr
     return count == 0
@@ -128,18 +128,18 @@ cdef bint is_packed(const char* text, size_t size) noexcept nogil:
     """Validate untrusted bytes as a complete packed value. Later readers do not check bounds."""
     cdef PackedReader value
     cdef Argument each
-    cdef uint32_t place, count
+    cdef uint32_t index, count
     cdef int code = text[0] if size else 0
     if size > COMPACT_MAX_BYTES or not LIST_CODE <= code <= HASH_CODE or not open_packed(text, size, code, &value):
         return False
     if not value.count or value.count > 2 * COMPACT_MAX_COUNT or (code >= ZSET_CODE and value.count & 1):
         return False
     count = value.count
-    for place in range(count):
+    for index in range(count):
         if value.end - value.ptr < 3:
             # An empty string takes only 2 bytes, but is rare enough to leave to Python.
             return False
-        if code == ZSET_CODE and place & 1:
+        if code == ZSET_CODE and index & 1:
             if value.ptr[0] != FLOAT_64 or value.end - value.ptr < SCORE_BYTES:
                 return False
             value.ptr += SCORE_BYTES
@@ -156,43 +156,43 @@ cdef bint is_packed(const char* text, size_t size) noexcept nogil:
 
 cdef int begin_encoding(OutputBuffer* out, uint64_t count) except -1:
     """Initialize a buffer with an array header."""
-    cdef uint8_t* at
+    cdef uint8_t* ptr
     out.ptr, out.size, out.capacity = NULL, 0, 0
-    at = <uint8_t*>reserve(out, 5)
+    ptr = <uint8_t*>reserve(out, 5)
     if count < 16:
-        at[0] = <uint8_t>(ARRAY | count)
+        ptr[0] = <uint8_t>(ARRAY | count)
         out.size = 1
         return 0
     out.size = 5 if count >> 16 else 3
-    at[0] = ARRAY_32 if count >> 16 else ARRAY_16
-    put_size(at, <uint32_t>count, out.size)
+    ptr[0] = ARRAY_32 if count >> 16 else ARRAY_16
+    put_size(ptr, <uint32_t>count, out.size)
     return 0
 
 
-cdef inline void put_size(uint8_t* at, uint32_t size, size_t end) noexcept nogil:
+cdef inline void put_size(uint8_t* ptr, uint32_t size, size_t end) noexcept nogil:
     """Write a big-endian number into the bytes from offset 1 up to `end`."""
     while end > 1:
         end -= 1
-        at[end] = <uint8_t>size
+        ptr[end] = <uint8_t>size
         size >>= 8
 
 
 cdef int encode_string(OutputBuffer* out, const char* text, size_t size) except -1:
-    cdef uint8_t* at = <uint8_t*>reserve(out, size + 5)
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, size + 5)
     cdef size_t head = 2 if size < 256 else 3 if size < 65536 else 5
-    at[0] = BIN_8 if head == 2 else BIN_16 if head == 3 else BIN_32
-    put_size(at, <uint32_t>size, head)
-    memcpy(at + head, text, size)
+    ptr[0] = BIN_8 if head == 2 else BIN_16 if head == 3 else BIN_32
+    put_size(ptr, <uint32_t>size, head)
+    memcpy(ptr + head, text, size)
     out.size += head + size
     return 0
 
 
 cdef int encode_score(OutputBuffer* out, double score) except -1:
-    cdef uint8_t* at = <uint8_t*>reserve(out, SCORE_BYTES)
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, SCORE_BYTES)
     cdef uint64_t bits
     memcpy(&bits, &score, 8)
-    at[0] = FLOAT_64
-    hc_put64(at + 1, bits)
+    ptr[0] = FLOAT_64
+    hc_put64(ptr + 1, bits)
     out.size += SCORE_BYTES
     return 0
 
@@ -212,17 +212,17 @@ cdef struct PackedBuilder:
     uint32_t count
 
 
-cdef inline void begin_empty(PackedBuilder* made, char* room) noexcept nogil:
-    made.ptr = room + PACKED_HEAD_BYTES
-    made.size = 0
-    made.count = 0
+cdef inline void begin_empty(PackedBuilder* builder, char* buffer) noexcept nogil:
+    builder.ptr = buffer + PACKED_HEAD_BYTES
+    builder.size = 0
+    builder.count = 0
 
 
-cdef inline void begin_with(PackedBuilder* made, char* room, PackedReader* value) noexcept nogil:
-    begin_empty(made, room)
-    made.size = value.end - value.ptr
-    made.count = value.count
-    memcpy(made.ptr, value.ptr, made.size)
+cdef inline void begin_with(PackedBuilder* builder, char* buffer, PackedReader* value) noexcept nogil:
+    begin_empty(builder, buffer)
+    builder.size = value.end - value.ptr
+    builder.count = value.count
+    memcpy(builder.ptr, value.ptr, builder.size)
 
 
 cdef inline size_t packed_size(size_t size) noexcept nogil:
@@ -230,30 +230,30 @@ cdef inline size_t packed_size(size_t size) noexcept nogil:
     return size + (2 if size < 256 else 3)
 
 
-cdef inline bint splice(PackedBuilder* made, size_t place, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
+cdef inline bint splice(PackedBuilder* builder, size_t index, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
     """Replace some bytes with a string and a score, either of which may be NULL. Return False if the result is too large."""
     cdef size_t size = 0 if text == NULL else packed_size(text.size)
     cdef size_t whole = size + (SCORE_BYTES if score != NULL else 0)
-    cdef uint8_t* at = <uint8_t*>made.ptr + place
+    cdef uint8_t* ptr = <uint8_t*>builder.ptr + index
     cdef uint64_t bits
-    if made.size + whole - gone > COMPACT_MAX_BYTES - PACKED_HEAD_BYTES:
+    if builder.size + whole - gone > COMPACT_MAX_BYTES - PACKED_HEAD_BYTES:
         return False
     if whole != gone:
-        memmove(at + whole, at + gone, made.size - place - gone)
-        made.size += whole - gone
+        memmove(ptr + whole, ptr + gone, builder.size - index - gone)
+        builder.size += whole - gone
     if text != NULL:
         if text.size < 256:
-            at[0] = BIN_8
-            at[1] = <uint8_t>text.size
+            ptr[0] = BIN_8
+            ptr[1] = <uint8_t>text.size
         else:
-            at[0] = BIN_16
-            at[1] = <uint8_t>(text.size >> 8)
-            at[2] = <uint8_t>text.size
-        memcpy(at + size - text.size, text.ptr, text.size)
+            ptr[0] = BIN_16
+            ptr[1] = <uint8_t>(text.size >> 8)
+            ptr[2] = <uint8_t>text.size
+        memcpy(ptr + size - text.size, text.ptr, text.size)
     if score != NULL:
         memcpy(&bits, score, 8)
-        at[size] = FLOAT_64
-        hc_put64(at + size + 1, bits)
+        ptr[size] = FLOAT_64
+        hc_put64(ptr + size + 1, bits)
     return True
 
 
@@ -266,12 +266,12 @@ cdef inline void view(PackedBuilder* made, PackedReader* value) noexcept nogil:
 cdef inline void finish(PackedBuilder* made, int code, Argument* text) noexcept nogil:
     """Write the header before the elements and return the complete encoding in the last argument."""
     cdef size_t head = 2 if made.count < 16 else 4
-    cdef uint8_t* at = <uint8_t*>made.ptr - head
-    at[0] = <uint8_t>code
+    cdef uint8_t* ptr = <uint8_t*>made.ptr - head
+    ptr[0] = <uint8_t>code
     if head == 2:
-        at[1] = <uint8_t>(ARRAY | made.count)
+        ptr[1] = <uint8_t>(ARRAY | made.count)
     else:
-        at[1] = ARRAY_16
-        at[2] = <uint8_t>(made.count >> 8)
-        at[3] = <uint8_t>made.count
-    text.ptr, text.size = <const char*>at, made.size + head
+        ptr[1] = ARRAY_16
+        ptr[2] = <uint8_t>(made.count >> 8)
+        ptr[3] = <uint8_t>made.count
+    text.ptr, text.size = <const char*>ptr, made.size + head

@@ -9,15 +9,15 @@ cdef Py_ssize_t _ZSET_BYTES = SortedSet().size
 cdef Py_ssize_t _SCORED_BYTES = SortedSet(((b"", 0.0),)).size - SortedSet().size
 
 
-cdef object unpacked(const char* at, size_t size):
+cdef object unpacked(const char* ptr, size_t size):
     """Convert a packed value to a Python collection."""
     cdef PackedReader value
     cdef Argument text
     cdef Py_ssize_t length = 0, count
-    cdef int code = at[0]
+    cdef int code = ptr[0]
     cdef list rows = []
-    if not LIST_CODE <= code <= HASH_CODE or not open_packed(at, size, code, &value):
-        return decoded(Encoded(PyBytes_FromStringAndSize(at, size)))
+    if not LIST_CODE <= code <= HASH_CODE or not open_packed(ptr, size, code, &value):
+        return decoded(Encoded(PyBytes_FromStringAndSize(ptr, size)))
     count = value.count
     if code == HASH_CODE:
         found = Hash.__new__(Hash)
@@ -54,21 +54,21 @@ cdef object unpacked(const char* at, size_t size):
         return found
     found = Set.__new__(Set)
     found._rows = rows
-    found._places = {each: place for place, each in enumerate(rows)}
+    found._places = {each: index for index, each in enumerate(rows)}
     found._only_integers = None
     found.size = _SET_BYTES + count * _MEMBER_BYTES + length
     return found
 
 
-cdef bint pack(object value, char* room, Argument* text) except -1:
+cdef bint pack(object value, char* buffer, Argument* text) except -1:
     """Pack a Python collection into a buffer. Return False if it is too large or Python must encode it."""
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef PackedReader all
     cdef object kind = type(value), each, other
     cdef double score
     cdef int code
     if kind in _LARGE:
-        return pack_large(value, room, text)
+        return pack_large(value, buffer, text)
     if kind is Hash:
         code = HASH_CODE
     elif kind is List:
@@ -81,29 +81,29 @@ cdef bint pack(object value, char* room, Argument* text) except -1:
         return False
     if len(value) > <Py_ssize_t>COMPACT_MAX_COUNT:
         return False
-    begin_empty(&made, room)
+    begin_empty(&builder, buffer)
     if code == HASH_CODE:
         for each, other in (<dict>value).items():
-            if not append_bytes(&made, each) or not append_bytes(&made, other):
+            if not append_bytes(&builder, each) or not append_bytes(&builder, other):
                 return False
     elif code == ZSET_CODE:
         for other, each in value.order:
             score = other
-            if not append_bytes(&made, each, &score):
+            if not append_bytes(&builder, each, &score):
                 return False
     else:
         for each in value._rows if code == SET_CODE else value:
-            if not append_bytes(&made, each):
+            if not append_bytes(&builder, each):
                 return False
-        view(&made, &all)
+        view(&builder, &all)
         if code == SET_CODE and value._only_integers is False and not has_non_integer(&all):
             return False
-    finish(&made, code, text)
+    finish(&builder, code, text)
     return True
 
 
-cdef inline bint append_bytes(PackedBuilder* made, bytes given, double* score=NULL) except -1:
+cdef inline bint append_bytes(PackedBuilder* builder, bytes given, double* score=NULL) except -1:
     cdef Argument text
     text.ptr, text.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
-    made.count += 1 if score == NULL else 2
-    return splice(made, made.size, 0, &text, score)
+    builder.count += 1 if score == NULL else 2
+    return splice(builder, builder.size, 0, &text, score)

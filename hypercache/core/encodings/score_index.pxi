@@ -46,9 +46,9 @@ cdef inline bint is_before(ScoreItem* each, double score, const char* text, size
 
 
 cdef void score_index_free(ScoreIndex* order) noexcept nogil:
-    cdef uint32_t at
-    for at in range(order.used):
-        free(order.blocks[at])
+    cdef uint32_t i
+    for i in range(order.used):
+        free(order.blocks[i])
     free(order.blocks)
     free(order.counts)
     free(order.firsts)
@@ -111,29 +111,29 @@ cdef ScorePosition seek_score(ScoreIndex* order, double score, const char* text,
 
 cdef int64_t rank_of_position(ScoreIndex* order, ScorePosition spot) noexcept nogil:
     """Return the rank of a position."""
-    cdef int64_t place = 0
+    cdef int64_t index = 0
     cdef uint32_t block
     if 2 * spot.block <= order.used:
         for block in range(spot.block):
-            place += order.counts[block]
-        return place + spot.offset
+            index += order.counts[block]
+        return index + spot.offset
     for block in range(spot.block, order.used):
-        place += order.counts[block]
-    return order.total - place + spot.offset
+        index += order.counts[block]
+    return order.total - index + spot.offset
 
 
-cdef ScorePosition position_of_rank(ScoreIndex* order, int64_t place) noexcept nogil:
+cdef ScorePosition position_of_rank(ScoreIndex* order, int64_t index) noexcept nogil:
     """Return the position of a rank."""
     cdef ScorePosition spot
-    cdef int64_t left = order.total - place
+    cdef int64_t left = order.total - index
     spot.block = spot.offset = 0
     if not order.used:
         return spot
-    if 2 * place <= order.total:
-        while place >= order.counts[spot.block] and spot.block + 1 < order.used:
-            place -= order.counts[spot.block]
+    if 2 * index <= order.total:
+        while index >= order.counts[spot.block] and spot.block + 1 < order.used:
+            index -= order.counts[spot.block]
             spot.block += 1
-        spot.offset = <uint32_t>place
+        spot.offset = <uint32_t>index
         return spot
     spot.block = order.used - 1
     while left > order.counts[spot.block]:
@@ -184,57 +184,57 @@ cdef bint score_index_insert(ScoreIndex* order, double score, DictEntry* row) no
     return True
 
 
-cdef bint insert_block(ScoreIndex* order, uint32_t at) noexcept nogil:
+cdef bint insert_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
     """Insert an empty block. Return False if out of memory."""
-    cdef uint32_t room
+    cdef uint32_t capacity
     cdef void* grown
     cdef ScoreItem* block
     if order.used == order.capacity:
-        room = 2 * order.capacity if order.capacity else 1
-        grown = realloc(order.blocks, room * sizeof(ScoreItem*))
+        capacity = 2 * order.capacity if order.capacity else 1
+        grown = realloc(order.blocks, capacity * sizeof(ScoreItem*))
         if grown == NULL:
             return False
         order.blocks = <ScoreItem**>grown
-        grown = realloc(order.counts, room * sizeof(uint32_t))
+        grown = realloc(order.counts, capacity * sizeof(uint32_t))
         if grown == NULL:
             return False
         order.counts = <uint32_t*>grown
-        grown = realloc(order.firsts, room * sizeof(ScoreItem))
+        grown = realloc(order.firsts, capacity * sizeof(ScoreItem))
         if grown == NULL:
             return False
         order.firsts = <ScoreItem*>grown
-        order.capacity = room
+        order.capacity = capacity
     block = <ScoreItem*>malloc(BLOCK_MIN_COUNT * sizeof(ScoreItem))
     if block == NULL:
         return False
-    memmove(&order.blocks[at + 1], &order.blocks[at], (order.used - at) * sizeof(ScoreItem*))
-    memmove(&order.counts[at + 1], &order.counts[at], (order.used - at) * sizeof(uint32_t))
-    memmove(&order.firsts[at + 1], &order.firsts[at], (order.used - at) * sizeof(ScoreItem))
-    order.blocks[at] = block
-    order.counts[at] = 0
+    memmove(&order.blocks[pos + 1], &order.blocks[pos], (order.used - pos) * sizeof(ScoreItem*))
+    memmove(&order.counts[pos + 1], &order.counts[pos], (order.used - pos) * sizeof(uint32_t))
+    memmove(&order.firsts[pos + 1], &order.firsts[pos], (order.used - pos) * sizeof(ScoreItem))
+    order.blocks[pos] = block
+    order.counts[pos] = 0
     order.used += 1
     return True
 
 
-cdef void remove_block(ScoreIndex* order, uint32_t at) noexcept nogil:
-    free(order.blocks[at])
+cdef void remove_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
+    free(order.blocks[pos])
     order.used -= 1
-    memmove(&order.blocks[at], &order.blocks[at + 1], (order.used - at) * sizeof(ScoreItem*))
-    memmove(&order.counts[at], &order.counts[at + 1], (order.used - at) * sizeof(uint32_t))
-    memmove(&order.firsts[at], &order.firsts[at + 1], (order.used - at) * sizeof(ScoreItem))
+    memmove(&order.blocks[pos], &order.blocks[pos + 1], (order.used - pos) * sizeof(ScoreItem*))
+    memmove(&order.counts[pos], &order.counts[pos + 1], (order.used - pos) * sizeof(uint32_t))
+    memmove(&order.firsts[pos], &order.firsts[pos + 1], (order.used - pos) * sizeof(ScoreItem))
 
 
-cdef bint split_block(ScoreIndex* order, uint32_t at) noexcept nogil:
+cdef bint split_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
     """Move the upper half of a full block into the empty block after it. If out of memory, remove that block and return False."""
     cdef uint32_t half = BLOCK_COUNT // 2
-    cdef ScoreItem* block = <ScoreItem*>realloc(order.blocks[at + 1], BLOCK_COUNT * sizeof(ScoreItem))
+    cdef ScoreItem* block = <ScoreItem*>realloc(order.blocks[pos + 1], BLOCK_COUNT * sizeof(ScoreItem))
     if block == NULL:
-        remove_block(order, at + 1)
+        remove_block(order, pos + 1)
         return False
-    order.blocks[at + 1] = block
-    memcpy(block, &order.blocks[at][half], half * sizeof(ScoreItem))
-    order.counts[at] = order.counts[at + 1] = half
-    order.firsts[at + 1] = block[0]
+    order.blocks[pos + 1] = block
+    memcpy(block, &order.blocks[pos][half], half * sizeof(ScoreItem))
+    order.counts[pos] = order.counts[pos + 1] = half
+    order.firsts[pos + 1] = block[0]
     return True
 
 
@@ -258,26 +258,26 @@ cdef void score_index_remove_at(ScoreIndex* order, ScorePosition spot) noexcept 
         merge_blocks(order, spot.block - 1 if spot.block else 0)
 
 
-cdef void merge_blocks(ScoreIndex* order, uint32_t at) noexcept nogil:
+cdef void merge_blocks(ScoreIndex* order, uint32_t pos) noexcept nogil:
     """Merge a block with the next one if together they fill at most half a block."""
-    cdef uint32_t count = order.counts[at] + order.counts[at + 1]
+    cdef uint32_t count = order.counts[pos] + order.counts[pos + 1]
     cdef ScoreItem* block
     if count > BLOCK_COUNT // 2:
         return
-    block = <ScoreItem*>realloc(order.blocks[at], BLOCK_COUNT // 2 * sizeof(ScoreItem))
+    block = <ScoreItem*>realloc(order.blocks[pos], BLOCK_COUNT // 2 * sizeof(ScoreItem))
     if block == NULL:
         return
-    order.blocks[at] = block
-    memcpy(&block[order.counts[at]], order.blocks[at + 1], order.counts[at + 1] * sizeof(ScoreItem))
-    order.counts[at] = count
-    remove_block(order, at + 1)
+    order.blocks[pos] = block
+    memcpy(&block[order.counts[pos]], order.blocks[pos + 1], order.counts[pos + 1] * sizeof(ScoreItem))
+    order.counts[pos] = count
+    remove_block(order, pos + 1)
 
 
 cdef void score_index_remove_range(ScoreIndex* order, int64_t begin, int64_t end) noexcept nogil:
     """Remove a non-empty range of ranks, excluding `end`."""
     cdef ScorePosition first = position_of_rank(order, begin), last = position_of_rank(order, end)
     cdef ScoreItem* block = order.blocks[last.block]
-    cdef uint32_t at, kept = first.block + (1 if first.offset else 0)
+    cdef uint32_t i, kept = first.block + (1 if first.offset else 0)
     order.total -= end - begin
     if first.block == last.block:
         memmove(&block[first.offset], &block[last.offset], (order.counts[last.block] - last.offset) * sizeof(ScoreItem))
@@ -286,8 +286,8 @@ cdef void score_index_remove_range(ScoreIndex* order, int64_t begin, int64_t end
         memmove(block, &block[last.offset], (order.counts[last.block] - last.offset) * sizeof(ScoreItem))
         order.counts[last.block] -= last.offset
         order.counts[first.block] = first.offset
-        for at in range(kept, last.block):
-            free(order.blocks[at])
+        for i in range(kept, last.block):
+            free(order.blocks[i])
         memmove(&order.blocks[kept], &order.blocks[last.block], (order.used - last.block) * sizeof(ScoreItem*))
         memmove(&order.counts[kept], &order.counts[last.block], (order.used - last.block) * sizeof(uint32_t))
         memmove(&order.firsts[kept], &order.firsts[last.block], (order.used - last.block) * sizeof(ScoreItem))

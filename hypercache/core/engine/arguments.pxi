@@ -56,11 +56,11 @@ cdef extern from *:
 
 cdef inline bint is_word(Argument* argument, const char* word, size_t size) noexcept nogil:
     """Compare an argument case-insensitively with an upper-case keyword."""
-    cdef size_t at
+    cdef size_t i
     if argument.size != size:
         return False
-    for at in range(size):
-        if (argument.ptr[at] & 0xDF) != word[at]:
+    for i in range(size):
+        if (argument.ptr[i] & 0xDF) != word[i]:
             return False
     return True
 

@@ -141,14 +141,14 @@ cdef class Engine:
     cdef list reply_chunks(self, OutputBuffer* out):
         """Return the replies as a list in which each large string is a separate item."""
         cdef list pieces = []
-        cdef size_t at = 0, end
+        cdef size_t pos = 0, end
         for end, text in self.large_strings:
-            if end > at:
-                pieces.append(PyBytes_FromStringAndSize(out.ptr + at, end - at))
+            if end > pos:
+                pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
             pieces.append(text)
-            at = end
-        if out.size > at:
-            pieces.append(PyBytes_FromStringAndSize(out.ptr + at, out.size - at))
+            pos = end
+        if out.size > pos:
+            pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, out.size - pos))
         self.large_strings = None
         return pieces
 
@@ -260,18 +260,18 @@ cdef class Engine:
 
     cdef int append_to_buffer(self, const char* data, size_t size) except -1:
         """Append data to the input buffer."""
-        cdef size_t room
+        cdef size_t capacity
         cdef char* held
         if not size:
             return 0
         if self.buffered_size + size > self.buffer_capacity:
-            room = max(self.buffered_size + size, min(2 * self.buffer_capacity, self.buffer_capacity + (64 << 20)))
-            held = <char*>realloc(self.buffered, room)
+            capacity = max(self.buffered_size + size, min(2 * self.buffer_capacity, self.buffer_capacity + (64 << 20)))
+            held = <char*>realloc(self.buffered, capacity)
             if held == NULL:
                 raise MemoryError
             if self.buffered_size:
                 self.reader.move(self.buffered, held)
-            self.buffered, self.buffer_capacity = held, room
+            self.buffered, self.buffer_capacity = held, capacity
         memcpy(self.buffered + self.buffered_size, data, size)
         self.buffered_size += size
         return 0
@@ -281,69 +281,69 @@ cdef class Engine:
         cdef Request requests[BATCH_COUNT]
         cdef RequestParser reader = self.reader
         cdef list others = None
-        cdef int found, at, played = 0, status = PARSE_COMPLETE
+        cdef int found, i, played = 0, status = PARSE_COMPLETE
         cdef bint mine
         cdef size_t read = 0
         while status == PARSE_COMPLETE:
             found = self.read_batch(base, size, requests, &status)
             self.core.record_batch_time()
-            for at in range(found):
-                self.prefetch_ahead(requests, at, found)
+            for i in range(found):
+                self.prefetch_ahead(requests, i, found)
                 if played:
                     played -= 1
                     continue
-                if others is None and self.try_pending_batch(base, size, requests, at, found):
+                if others is None and self.try_pending_batch(base, size, requests, i, found):
                     return reader.leave(self.pending.end_at)
                 # On a sharded store, once a request has fallen back the following ones do too, so that forwarded requests are
                 # batched and stay in order.
-                mine = self.runs_here(&requests[at]) and not (others and self.owns != NULL)
+                mine = self.runs_here(&requests[i]) and not (others and self.owns != NULL)
                 if mine and others:
                     self.run_in_python(others, read, out)
                     read = 0
                     others = None
                     if self.must_stop():
-                        return reader.leave(requests[at].begin)
-                    mine = self.runs_here(&requests[at])
+                        return reader.leave(requests[i].begin)
+                    mine = self.runs_here(&requests[i])
                 if mine and self.queue is not None:
-                    if run_in_multi(self, &requests[at], out):
+                    if run_in_multi(self, &requests[i], out):
                         if self.must_stop():
-                            return reader.leave(requests[at].end)
+                            return reader.leave(requests[i].end)
                         continue
-                elif mine and requests[at].op == self.core.multi_op:
-                    if run_multi(self, &requests[at], out):
+                elif mine and requests[i].op == self.core.multi_op:
+                    if run_multi(self, &requests[i], out):
                         continue
-                elif mine and self.core.runs_scripts[requests[at].op] and not self.listens:
+                elif mine and self.core.runs_scripts[requests[i].op] and not self.listens:
                     # A subscriber's own messages must precede the reply, which only Python ensures.
-                    played = run_scripts(self, &requests[at], found - at, out)
+                    played = run_scripts(self, &requests[i], found - i, out)
                     if played:
                         if self.must_stop():
-                            return reader.leave(requests[at + played - 1].end)
+                            return reader.leave(requests[i + played - 1].end)
                         played -= 1
                         continue
-                elif mine and self.execute(&requests[at], out):
-                    self.core.ran[self.core.ran_count] = requests[at].op
+                elif mine and self.execute(&requests[i], out):
+                    self.core.ran[self.core.ran_count] = requests[i].op
                     self.core.ran_count += 1
-                    self.last_op = requests[at].op
+                    self.last_op = requests[i].op
                     self.runs += 1
                     if out.size + self.large_bytes > self.replies_max:
                         self.large = True
                         self.core.record_batch_time()
-                        return reader.leave(requests[at].end)
+                        return reader.leave(requests[i].end)
                     continue
-                elif mine and self.call(&requests[at], out):
+                elif mine and self.call(&requests[i], out):
                     if self.must_stop():
-                        return reader.leave(requests[at].end)
+                        return reader.leave(requests[i].end)
                     continue
                 if others is None:
                     others = []
-                others.append(self.list_of(&requests[at]))
-                read += requests[at].end - requests[at].begin + (0 if requests[at].begin else reader.large_args_bytes())
+                others.append(self.list_of(&requests[i]))
+                read += requests[i].end - requests[i].begin + (0 if requests[i].begin else reader.large_args_bytes())
                 if not self.authenticated or len(others) >= FALLBACK_MAX_COUNT:
                     self.run_in_python(others, read, out)
                     read = 0
                     others = None
                     if self.must_stop():
-                        return reader.leave(requests[at].end)
+                        return reader.leave(requests[i].end)
             self.core.record_batch_time()
             reader.discard_complete()
             if status == PARSE_UNUSUAL:
@@ -361,15 +361,15 @@ cdef class Engine:
             read = 0
         return reader.begin
 
-    cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int at, int found) except -1:
+    cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int pos, int found) except -1:
         """Try to start a pending batch with requests that are for other nodes, a reply barrier or a Raft log."""
         if self.table.direct:
-            return self.owns != NULL and is_remote(self, &requests[at]) and start_pending_batch(self, base, size, requests, at, found)
+            return self.owns != NULL and is_remote(self, &requests[pos]) and start_pending_batch(self, base, size, requests, pos, found)
         if self.router is None:
             return False
         if self.table.logged:
-            return start_log_batch(self, base, size, requests, at, found)
-        return self.table.guarded and start_pending_batch(self, base, size, requests, at, found)
+            return start_log_batch(self, base, size, requests, pos, found)
+        return self.table.guarded and start_pending_batch(self, base, size, requests, pos, found)
 
     cdef int run_unusual(self, const char* base, size_t size, OutputBuffer* out) except -2:
         """Parse an unusual request with the Python parser. Return PARSE_COMPLETE on success."""
@@ -419,8 +419,8 @@ cdef class Engine:
 
     cdef list list_of(self, Request* request):
         cdef Argument* arguments = &self.reader.arguments[request.first]
-        cdef int at
-        return [self.reader.bytes_of(&arguments[at]) for at in range(request.count)]
+        cdef int i
+        return [self.reader.bytes_of(&arguments[i]) for i in range(request.count)]
 
     cdef int run_in_python(self, list requests, size_t size, OutputBuffer* out) except -1:
         """Run requests in the Python engine."""
@@ -489,7 +489,7 @@ cdef class Engine:
     cdef int refresh_rights(self, rights) except -1:
         """Cache the permissions of the client's user."""
         cdef bytes prefix
-        cdef int at
+        cdef int i
         self.permissions = rights
         self.allows = NULL
         if rights is None:
@@ -498,10 +498,10 @@ cdef class Engine:
         self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
         # The pointers stay valid while `permissions` is referenced.
         self.prefixes_count = min(len(rights.prefixes), PREFIXES_MAX_COUNT)
-        for at in range(self.prefixes_count):
-            prefix = rights.prefixes[at]
-            self.prefixes[at] = PyBytes_AS_STRING(prefix)
-            self.prefix_sizes[at] = PyBytes_GET_SIZE(prefix)
+        for i in range(self.prefixes_count):
+            prefix = rights.prefixes[i]
+            self.prefixes[i] = PyBytes_AS_STRING(prefix)
+            self.prefix_sizes[i] = PyBytes_GET_SIZE(prefix)
         return 0
 
     cdef inline int refresh_owned_slots(self) except -1:
@@ -524,8 +524,8 @@ cdef class Engine:
         """Parse a batch of requests and prefetch for the first ones; `prefetch_ahead` does the rest. Return their number."""
         cdef Node* root = &self.table.root
         # Before AUTH, each request may change the limits for the next one.
-        cdef int at, found = 0, most = BATCH_COUNT if self.authenticated else 1
-        while found < most:
+        cdef int i, found = 0, maximum = BATCH_COUNT if self.authenticated else 1
+        while found < maximum:
             status[0] = self.reader.read(base, size, &requests[found])
             if status[0] != PARSE_COMPLETE:
                 break
@@ -533,31 +533,31 @@ cdef class Engine:
             prefetch_slot(root, requests[found].slot)
             found += 1
         if found > 1:
-            for at in range(min(found, <int>BUCKET_LEAD_COUNT)):
-                prefetch_bucket(root, requests[at].slot, requests[at].hashed)
-            for at in range(min(found, <int>RECORD_LEAD_COUNT)):
-                prefetch_record(root, requests[at].slot, requests[at].hashed)
+            for i in range(min(found, <int>BUCKET_LEAD_COUNT)):
+                prefetch_bucket(root, requests[i].slot, requests[i].hashed)
+            for i in range(min(found, <int>RECORD_LEAD_COUNT)):
+                prefetch_record(root, requests[i].slot, requests[i].hashed)
         return found
 
-    cdef inline void prefetch_ahead(self, Request* requests, int at, int count) noexcept:
+    cdef inline void prefetch_ahead(self, Request* requests, int pos, int count) noexcept:
         """Prefetch for requests later in the batch."""
-        if at + BUCKET_LEAD_COUNT < count:
-            prefetch_bucket(&self.table.root, requests[at + BUCKET_LEAD_COUNT].slot, requests[at + BUCKET_LEAD_COUNT].hashed)
-        if at + RECORD_LEAD_COUNT < count:
-            prefetch_record(&self.table.root, requests[at + RECORD_LEAD_COUNT].slot, requests[at + RECORD_LEAD_COUNT].hashed)
+        if pos + BUCKET_LEAD_COUNT < count:
+            prefetch_bucket(&self.table.root, requests[pos + BUCKET_LEAD_COUNT].slot, requests[pos + BUCKET_LEAD_COUNT].hashed)
+        if pos + RECORD_LEAD_COUNT < count:
+            prefetch_record(&self.table.root, requests[pos + RECORD_LEAD_COUNT].slot, requests[pos + RECORD_LEAD_COUNT].hashed)
 
     cdef inline int identify(self, Request* request) except -1:
         """Set a request's opcode and the slot and hash of its first key."""
         cdef Argument* arguments = &self.reader.arguments[request.first]
         cdef Argument* key
-        cdef int place
+        cdef int index
         request.op = self.core.op_of(arguments)
         request.slot = request.hashed = 0
         if request.op >= 0 and request.count > 1 and self.core.subcommand_ops[request.op] is not None:
             request.op = self.core.subcommand_op(request.op, &arguments[1])
         if request.op >= 0 and request.count > 1:
-            place = self.core.key_index[request.op]
-            key = &arguments[min(place, request.count - 1) if place > 0 else max(1, request.count + place)]
+            index = self.core.key_index[request.op]
+            key = &arguments[min(index, request.count - 1) if index > 0 else max(1, request.count + index)]
             request.slot = slot_of(key.ptr, key.size)
             request.hashed = hash_of(key.ptr, key.size)
         return 0
@@ -565,38 +565,38 @@ cdef class Engine:
     cdef int prepare_keys(self, Request* request, int first, int step, Request* keys) noexcept:
         """Describe each key of a command as a request of its own and prefetch its record. Return the number of keys."""
         cdef Argument* a = &self.reader.arguments[request.first]
-        cdef int at = first, count = 0
+        cdef int i = first, count = 0
         if request.count <= 1 + step:
             keys[0] = request[0]
             return 1
-        while at < request.count and count < KEYS_COUNT:
+        while i < request.count and count < KEYS_COUNT:
             keys[count].op = request.op
             keys[count].count = 2
-            keys[count].first = request.first + at - 1
-            keys[count].slot = slot_of(a[at].ptr, a[at].size)
-            keys[count].hashed = hash_of(a[at].ptr, a[at].size)
+            keys[count].first = request.first + i - 1
+            keys[count].slot = slot_of(a[i].ptr, a[i].size)
+            keys[count].hashed = hash_of(a[i].ptr, a[i].size)
             count += 1
-            at += step
+            i += step
         self.prefetch_all(keys, count)
         return count
 
     cdef void prefetch_all(self, Request* requests, int count) noexcept:
         """Prefetch the records of several requests together."""
-        cdef int at
+        cdef int i
         if count < 3:
             return
-        for at in range(count):
-            prefetch_slot(&self.table.root, requests[at].slot)
-        for at in range(count):
-            prefetch_bucket(&self.table.root, requests[at].slot, requests[at].hashed)
-        for at in range(count):
-            prefetch_record(&self.table.root, requests[at].slot, requests[at].hashed)
+        for i in range(count):
+            prefetch_slot(&self.table.root, requests[i].slot)
+        for i in range(count):
+            prefetch_bucket(&self.table.root, requests[i].slot, requests[i].hashed)
+        for i in range(count):
+            prefetch_record(&self.table.root, requests[i].slot, requests[i].hashed)
 
     cdef inline bint runs_here(self, Request* request) except -1:
         """Return whether a command may run on the local table, judging without a key lookup."""
         cdef Argument* arguments
         cdef uint32_t slot
-        cdef int at
+        cdef int pos
         if request.op < 0 or not self.plain or self.core.paused or not self.table.direct:
             return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
         if self.queue is not None:
@@ -614,34 +614,34 @@ cdef class Engine:
         if self.owns != NULL and not self.owns[request.slot]:
             return False
         if family_of(request.op) == FAMILY_MULTI_KEY:
-            at = 3 if key_layout(request.op) == KEYS_PAIRS else 2
-            while at < request.count:
-                slot = slot_of(arguments[at].ptr, arguments[at].size)
+            pos = 3 if key_layout(request.op) == KEYS_PAIRS else 2
+            while pos < request.count:
+                slot = slot_of(arguments[pos].ptr, arguments[pos].size)
                 # In Redis Cluster mode all keys must share a slot. The keys of MSETNX always must.
                 if (self.clustered or request.op == MSETNX) and slot != request.slot:
                     return False
                 if self.owns != NULL and not self.owns[slot]:
                     return False
-                at += 2 if key_layout(request.op) == KEYS_PAIRS else 1
+                pos += 2 if key_layout(request.op) == KEYS_PAIRS else 1
         return True
 
     cdef inline bint is_permitted(self, Request* request) noexcept:
         """Return True if the user is certainly allowed to run a command."""
         cdef Argument* a = &self.reader.arguments[request.first]
-        cdef int at = 1, last = 1, step = 1
+        cdef int i = 1, last = 1, step = 1
         if self.allows[request.op] != IF_PREFIXED:
             return self.allows[request.op]
         if family_of(request.op) == FAMILY_MULTI_KEY:
             last = request.count - 1
             step = 2 if key_layout(request.op) == KEYS_PAIRS else 1
-        while at <= last and at < request.count and self.is_prefixed(&a[at]):
-            at += step
-        return at > last
+        while i <= last and i < request.count and self.is_prefixed(&a[i]):
+            i += step
+        return i > last
 
     cdef inline bint is_prefixed(self, Argument* key) noexcept:
-        cdef int at
-        for at in range(self.prefixes_count):
-            if key.size >= self.prefix_sizes[at] and not memcmp(key.ptr, self.prefixes[at], self.prefix_sizes[at]):
+        cdef int i
+        for i in range(self.prefixes_count):
+            if key.size >= self.prefix_sizes[i] and not memcmp(key.ptr, self.prefixes[i], self.prefix_sizes[i]):
                 return True
         return False
 

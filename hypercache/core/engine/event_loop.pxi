@@ -345,27 +345,27 @@ cdef class EventLoop:
     cdef list serve_round(self, epoll_event* events, int count):
         """Read each ready socket once. Return the events that Python must handle, or None."""
         cdef list others = None
-        cdef int at, fd, busy = 0
+        cdef int i, fd, busy = 0
         self.serving = True
-        for at in range(count):
-            fd = events[at].data.fd
-            line = self.clients[fd] if fd < len(self.clients) else None
-            if line is not None and events[at].events == <uint32_t>EPOLLIN:
-                if (<ClientConnection>line).busy:
-                    events[busy] = events[at]
+        for i in range(count):
+            fd = events[i].data.fd
+            conn = self.clients[fd] if fd < len(self.clients) else None
+            if conn is not None and events[i].events == <uint32_t>EPOLLIN:
+                if (<ClientConnection>conn).busy:
+                    events[busy] = events[i]
                     busy += 1
                     continue
-                if self.read(fd, <ClientConnection>line):
+                if self.read(fd, <ClientConnection>conn):
                     continue
-            elif fd < len(self.peers) and events[at].events == <uint32_t>EPOLLIN:
-                line = self.peers[fd]
-                if line is not None and self.serve_peer(fd, <PeerConnection>line):
+            elif fd < len(self.peers) and events[i].events == <uint32_t>EPOLLIN:
+                conn = self.peers[fd]
+                if conn is not None and self.serve_peer(fd, <PeerConnection>conn):
                     continue
             if fd == self.timer:
                 continue
             if others is None:
                 others = []
-            others.append((fd, events[at].events))
+            others.append((fd, events[i].events))
         self.run_reads()
         if busy:
             self.send_replies()
@@ -394,23 +394,23 @@ cdef class EventLoop:
                 post.ends_round = False
         return self.send_replies()
 
-    cdef inline int append_to_buffer(self, ClientConnection line, OutputBuffer* out) except -1:
+    cdef inline int append_to_buffer(self, ClientConnection conn, OutputBuffer* out) except -1:
         """Buffer a client's replies so that they are sent together with those of other clients."""
         if self.buffered_size + out.size > BUFFERED_REPLIES_BYTES or len(self.replied) >= READS_MAX_COUNT:
             self.send_replies()
-        line.buffered, line.buffered_size = &self.replies[self.buffered_size], out.size
+        conn.buffered, conn.buffered_size = &self.replies[self.buffered_size], out.size
         memcpy(&self.replies[self.buffered_size], out.ptr, out.size)
         self.buffered_size += out.size
-        self.replied.append(line)
+        self.replied.append(conn)
         return 0
 
     cdef int send_replies(self) except -1:
-        cdef ClientConnection line
-        for line in self.replied:
+        cdef ClientConnection conn
+        for conn in self.replied:
             try:
-                line.release()
+                conn.release()
             except BaseException as error:
-                line.protocol.failed(error)
+                conn.protocol.failed(error)
         self.replied.clear()
         self.buffered_size = 0
         return 0
@@ -433,13 +433,13 @@ cdef class EventLoop:
 
     cdef list serve_busy(self, epoll_event* events, int count, list others):
         """Serve busy clients for up to `BUSY_NS`, longest waiting first. Return `others` plus the events left to Python."""
-        cdef int at, next
+        cdef int i, next
         cdef int64_t end = monotonic_ns() + BUSY_NS
         while count:
             next = 0
-            for at in range(1, count):
-                if self.busy_of(&events[at]) < self.busy_of(&events[next]):
-                    next = at
+            for i in range(1, count):
+                if self.busy_of(&events[i]) < self.busy_of(&events[next]):
+                    next = i
             if self.busy_of(&events[next]) and not self.read(events[next].data.fd, <ClientConnection>self.clients[events[next].data.fd]):
                 if others is None:
                     others = []
@@ -453,14 +453,14 @@ cdef class EventLoop:
 
     cdef inline int64_t busy_of(self, epoll_event* event):
         """Return the sequence number of a busy client's last read, or 0 if Python has taken over."""
-        cdef object line = self.clients[event.data.fd]
-        return 0 if line is None else (<ClientConnection>line).busy
+        cdef object conn = self.clients[event.data.fd]
+        return 0 if conn is None else (<ClientConnection>conn).busy
 
     cdef bint read(self, int fd, ClientConnection line) except -1:
         """Read from a client for `run_reads`. Return False on EOF or an error, which Python handles."""
         cdef Read* read = &self.reads[len(self.readers)]
-        cdef char* at = &self.buffer[self.read_size]
-        cdef ssize_t size = recv(fd, at, READ_BYTES, MSG_DONTWAIT)
+        cdef char* ptr = &self.buffer[self.read_size]
+        cdef ssize_t size = recv(fd, ptr, READ_BYTES, MSG_DONTWAIT)
         cdef Argument key
         if size <= 0:
             return False
@@ -468,8 +468,8 @@ cdef class EventLoop:
         if size >= BUSY_READ_BYTES:
             self.busy_reads += 1
             line.busy = self.busy_reads
-        read[0] = Read(fd, at, size, 0, 0)
-        if self.readers and find_key(at, size, &key):
+        read[0] = Read(fd, ptr, size, 0, 0)
+        if self.readers and find_key(ptr, size, &key):
             read.slot, read.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
             prefetch_slot(&line.engine.table.root, read.slot)
         self.readers.append(line)
@@ -480,46 +480,46 @@ cdef class EventLoop:
 
     cdef int run_reads(self) except -1:
         """Run the batched reads and queue their replies."""
-        cdef int at, count = len(self.readers)
+        cdef int i, count = len(self.readers)
         cdef Read* reads = self.reads
-        cdef ClientConnection line
-        for at in range(count):
-            if at + 2 < count:
-                prefetch_bucket(&(<ClientConnection>self.readers[at + 2]).engine.table.root, reads[at + 2].slot, reads[at + 2].hashed)
-            if at + 1 < count:
-                prefetch_record(&(<ClientConnection>self.readers[at + 1]).engine.table.root, reads[at + 1].slot, reads[at + 1].hashed)
-            line = <ClientConnection>self.readers[at]
-            if self.clients[reads[at].fd] is line:
-                line.engine.core.received += reads[at].size
-                self.run(reads[at].fd, line, reads[at].ptr, reads[at].size)
+        cdef ClientConnection conn
+        for i in range(count):
+            if i + 2 < count:
+                prefetch_bucket(&(<ClientConnection>self.readers[i + 2]).engine.table.root, reads[i + 2].slot, reads[i + 2].hashed)
+            if i + 1 < count:
+                prefetch_record(&(<ClientConnection>self.readers[i + 1]).engine.table.root, reads[i + 1].slot, reads[i + 1].hashed)
+            conn = <ClientConnection>self.readers[i]
+            if self.clients[reads[i].fd] is conn:
+                conn.engine.core.received += reads[i].size
+                self.run(reads[i].fd, conn, reads[i].ptr, reads[i].size)
                 continue
             # Another client's command has closed this connection or changed its permissions.
             self.fast_path_only = False
             try:
-                line.protocol.dataReceived(PyBytes_FromStringAndSize(reads[at].ptr, reads[at].size))
+                conn.protocol.dataReceived(PyBytes_FromStringAndSize(reads[i].ptr, reads[i].size))
             except BaseException as error:
-                line.protocol.failed(error)
+                conn.protocol.failed(error)
         self.readers.clear()
         self.read_size = 0
         return 0
 
-    cdef bint serve_peer(self, int fd, PeerConnection line) except -1:
+    cdef bint serve_peer(self, int fd, PeerConnection conn) except -1:
         """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
         cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
         if size <= 0:
             return False
-        line.loop = self
+        conn.loop = self
         try:
-            if line.unsealer is None:
-                line.receive(self.peer_buffer, size, wall_ms())
+            if conn.unsealer is None:
+                conn.receive(self.peer_buffer, size, wall_ms())
             else:
-                line.receive_sealed(self.peer_buffer, size, wall_ms())
-            self.fast_path_only = self.fast_path_only and line.fast_path_only
+                conn.receive_sealed(self.peer_buffer, size, wall_ms())
+            self.fast_path_only = self.fast_path_only and conn.fast_path_only
         except BaseException as error:
             self.close(fd)
-            line.link.failed(error)
+            conn.link.failed(error)
         finally:
-            line.loop = None
+            conn.loop = None
         return True
 
     cdef int run(self, int fd, ClientConnection line, const char* data, size_t size) except -1:

@@ -108,42 +108,42 @@ cdef class RequestParser:
         # Use locals: the compiler must assume that the input bytes alias this object's fields.
         cdef size_t cursor = self.cursor
         cdef int64_t missing = self.missing, length = self.length
-        cdef int status = PARSE_COMPLETE, place = self.first + self.count
+        cdef int status = PARSE_COMPLETE, index = self.first + self.count
         if not missing:
             status = read_head(base, size, &cursor, c"*", self.arguments_max, &missing)
             if status != PARSE_COMPLETE or not missing:
                 return PARSE_UNUSUAL if status == PARSE_COMPLETE else status
         while missing:
-            if place == self.capacity:
+            if index == self.capacity:
                 self.grow()
             if length == IS_LARGE_ARG:
-                self.use_large_arg(&self.arguments[place])
+                self.use_large_arg(&self.arguments[index])
             else:
                 if length == NO_LENGTH:
                     status = read_head(base, size, &cursor, c"$", self.length_max, &length)
                 if status == PARSE_COMPLETE and size - cursor < <size_t>length + 2:
                     status = PARSE_INCOMPLETE
                 if status != PARSE_COMPLETE:
-                    self.cursor, self.missing, self.length, self.count = cursor, missing, length, place - self.first
+                    self.cursor, self.missing, self.length, self.count = cursor, missing, length, index - self.first
                     return status
-                self.arguments[place] = Argument(base + cursor, <size_t>length)
+                self.arguments[index] = Argument(base + cursor, <size_t>length)
                 cursor += <size_t>length + 2
-            place += 1
+            index += 1
             missing -= 1
             length = NO_LENGTH
         request.first = self.first
-        request.count = place - self.first
+        request.count = index - self.first
         request.begin = self.begin
         request.end = cursor
-        self.first = place
+        self.first = index
         self.restart(cursor)
         return PARSE_COMPLETE
 
-    cdef inline int add_argument(self, const char* at, size_t size) except -1:
+    cdef inline int add_argument(self, const char* ptr, size_t size) except -1:
         """Append an argument that does not come from the input."""
         if self.first + self.count == self.capacity:
             self.grow()
-        self.arguments[self.first + self.count] = Argument(at, size)
+        self.arguments[self.first + self.count] = Argument(ptr, size)
         self.count += 1
         return 0
 
@@ -179,10 +179,10 @@ cdef class RequestParser:
 
     cdef inline void move(self, const char* before, const char* after) noexcept:
         """Adjust the argument pointers after the incomplete request moved in memory."""
-        cdef int at
-        for at in range(self.count):
-            if self.large_args is None or not self.is_large_arg(&self.arguments[at]):
-                self.arguments[at].ptr = after + (self.arguments[at].ptr - before)
+        cdef int i
+        for i in range(self.count):
+            if self.large_args is None or not self.is_large_arg(&self.arguments[i]):
+                self.arguments[i].ptr = after + (self.arguments[i].ptr - before)
 
     cdef bint is_large_arg(self, Argument* argument) noexcept:
         for text in self.large_args:

@@ -318,24 +318,24 @@ cdef class FanOut:
         cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
         cdef BufferedMessage* message
         cdef uint8_t[FAN_OUT_MAX_COUNT] heard
-        cdef int at
+        cdef int pos
         cdef bint only = share.before is None
         if not any([(session.resp != 2) == as_push for session in share.sessions]):
             # Also the case if all sessions have moved on to a child group.
             return None
         memset(heard, 0, FAN_OUT_MAX_COUNT)
-        at = (<Subscribers>self.due[share.number]).first if only else 0
+        pos = (<Subscribers>self.due[share.number]).first if only else 0
         while share is not None:
             heard[share.number] = 1
             share = share.before
         try:
-            while 0 <= at < self.count:
-                message = &self.messages[at]
+            while 0 <= pos < self.count:
+                message = &self.messages[pos]
                 if heard[message.subscriber_set]:
                     add(&out, self.buffer.ptr + message.offset, message.size)
                     if as_push:
                         out.ptr[out.size - message.size] = c">"
-                at = message.next if only else at + 1
+                pos = message.next if only else pos + 1
             return PyBytes_FromStringAndSize(out.ptr, out.size)
         finally:
             free(out.ptr)
@@ -359,5 +359,5 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
 
 cdef bint is_served(session) except -1:
     """Return whether a session's push messages go directly to its socket."""
-    cdef object line = getattr(session.push, "__self__", None)
-    return type(line) is ClientConnection and (<ClientConnection>line).is_open()
+    cdef object conn = getattr(session.push, "__self__", None)
+    return type(conn) is ClientConnection and (<ClientConnection>conn).is_open()

@@ -163,11 +163,11 @@ cdef int submit_all(list batches) except -1:
     """Submit all complete batches, including any added meanwhile because a log refused an earlier one at once."""
     cdef BarrierBatch batch
     cdef MergedWrites joint = None
-    cdef Py_ssize_t at = 0
-    while at < len(batches) or joint is not None:
-        batch = batches[at] if at < len(batches) else None
+    cdef Py_ssize_t pos = 0
+    while pos < len(batches) or joint is not None:
+        batch = batches[pos] if pos < len(batches) else None
         if batch is not None and (batch.is_submitted or not batch.pending.since_ns):
-            at += 1
+            pos += 1
         elif batch is not None and (batch.log is None or not batch.pending.writes):
             batch.hand_in()
         elif batch is not None and (joint is None or joint.can_merge(batch)):
@@ -185,24 +185,24 @@ cdef int add_reply(Engine engine, entry, bytes reply, OutputBuffer* out) except 
     return add(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
 
 
-cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request* requests, int pos, int found) except -1:
     """Start a pending batch for the Raft log: all writes or all reads. Return False, with nothing done, to fall back to Python."""
     cdef SharedState core = engine.core
     cdef PendingBatch pending = None
     cdef BarrierBatch gated
     cdef Request* request
-    cdef size_t begin = requests[at].begin
-    cdef int place, status = PARSE_COMPLETE
+    cdef size_t begin = requests[pos].begin
+    cdef int index, status = PARSE_COMPLETE
     cdef bint writes
-    if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[at]):
+    if not engine.plain or engine.tracks or core.paused or engine.queue is not None or not is_on_one_key(engine, &requests[pos]):
         return False
-    writes = core.writes[requests[at].op]
-    for place in range(at, found):
-        if not is_on_one_key(engine, &requests[place]) or core.writes[requests[place].op] != writes:
+    writes = core.writes[requests[pos].op]
+    for index in range(pos, found):
+        if not is_on_one_key(engine, &requests[index]) or core.writes[requests[index].op] != writes:
             return False
     log = engine.store.log
-    while at < found:
-        request = &requests[at]
+    while pos < found:
+        request = &requests[pos]
         if not is_on_one_key(engine, request) or core.writes[request.op] != writes or request.end - begin > PENDING_BATCH_BYTES:
             break
         arguments = engine.list_of(request)
@@ -216,10 +216,10 @@ cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request*
         gated.add(request, arguments)
         pending.add(-1, request.op)
         pending.end_at = request.end
-        at += 1
-        if at == found and status == PARSE_COMPLETE:
+        pos += 1
+        if pos == found and status == PARSE_COMPLETE:
             engine.reader.discard_complete()
-            at, found = 0, engine.read_batch(base, size, requests, &status)
+            pos, found = 0, engine.read_batch(base, size, requests, &status)
     if pending is None:
         return False
     engine.last_op = pending.reply_slots[pending.count - 1].op
@@ -255,24 +255,24 @@ cdef inline bint reply_get(Engine engine, bytes key, OutputBuffer* out) except -
 cdef int run_cleared(Engine engine, PendingBatch pending, OutputBuffer* out) except -1:
     """Run the reads that the log has cleared. If that is interrupted, Python repeats the read barrier for the rest."""
     cdef BarrierBatch reads = pending.reads
-    cdef int at = 0
+    cdef int pos = 0
     cdef bint is_unwatched = engine.store.events is None
     call = engine.python_engine.call_here
-    while at < pending.count and not engine.core.paused and engine.store.log is reads.log:
+    while pos < pending.count and not engine.core.paused and engine.store.log is reads.log:
         if out.size + engine.large_bytes > engine.replies_max:
             break
-        if pending.reply_slots[at].op == GET and is_unwatched and reply_get(engine, reads.requests[at][1], out):
-            at += 1
+        if pending.reply_slots[pos].op == GET and is_unwatched and reply_get(engine, reads.requests[pos][1], out):
+            pos += 1
             continue
-        reply = call(reads.entries[at], reads.requests[at])
+        reply = call(reads.entries[pos], reads.requests[pos])
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
-            add_reply(engine, reads.entries[at], reply, out)
+            add_reply(engine, reads.entries[pos], reply, out)
         else:
             for text in (reply,) if type(reply) is bytes else reply:
                 engine.add_reply_data(text, out)
-        at += 1
-    if at < pending.count:
-        engine.runs -= pending.count - at
-        pending.count = at
-        engine.run_in_python(reads.requests[at:], PENDING_BATCH_BYTES, out)
+        pos += 1
+    if pos < pending.count:
+        engine.runs -= pending.count - pos
+        pending.count = pos
+        engine.run_in_python(reads.requests[pos:], PENDING_BATCH_BYTES, out)
     return 0

@@ -23,16 +23,16 @@ cdef enum:
 
 cdef inline char* reserve(OutputBuffer* out, size_t size) except NULL:
     """Ensure space for `size` more bytes and return a pointer to it. The caller then increases `out.size`."""
-    cdef size_t room
-    cdef char* at
+    cdef size_t capacity
+    cdef char* ptr
     if out.size + size > out.capacity:
-        room = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.capacity)
-        while room < out.size + size:
-            room *= 2
-        at = <char*>realloc(out.ptr, room)
-        if at == NULL:
+        capacity = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.capacity)
+        while capacity < out.size + size:
+            capacity *= 2
+        ptr = <char*>realloc(out.ptr, capacity)
+        if ptr == NULL:
             raise MemoryError
-        out.ptr, out.capacity = at, room
+        out.ptr, out.capacity = ptr, capacity
     return out.ptr + out.size
 
 
@@ -48,42 +48,42 @@ cdef inline int format_int64(int64_t number, char* text) noexcept nogil:
     """Write a number in decimal and return its length."""
     cdef char[NUMBER_MAX_BYTES] digits
     cdef uint64_t left = <uint64_t>number if number >= 0 else 0 - <uint64_t>number
-    cdef int at = NUMBER_MAX_BYTES
+    cdef int pos = NUMBER_MAX_BYTES
     while True:
-        at -= 1
-        digits[at] = <char>(c"0" + left % 10)
+        pos -= 1
+        digits[pos] = <char>(c"0" + left % 10)
         left //= 10
         if not left:
             break
     if number < 0:
-        at -= 1
-        digits[at] = c"-"
-    memcpy(text, &digits[at], NUMBER_MAX_BYTES - at)
-    return NUMBER_MAX_BYTES - at
+        pos -= 1
+        digits[pos] = c"-"
+    memcpy(text, &digits[pos], NUMBER_MAX_BYTES - pos)
+    return NUMBER_MAX_BYTES - pos
 
 
 cdef inline int add_number(OutputBuffer* out, char kind, int64_t number) except -1:
     """Append an integer reply, or the header of an array or a bulk string."""
-    cdef char* at = reserve(out, NUMBER_MAX_BYTES + 3)
+    cdef char* ptr = reserve(out, NUMBER_MAX_BYTES + 3)
     cdef int size
-    at[0] = kind
-    size = 1 + format_int64(number, at + 1)
-    at[size] = c"\r"
-    at[size + 1] = c"\n"
+    ptr[0] = kind
+    size = 1 + format_int64(number, ptr + 1)
+    ptr[size] = c"\r"
+    ptr[size + 1] = c"\n"
     out.size += size + 2
     return 0
 
 
 cdef inline int add_bulk(OutputBuffer* out, const char* text, size_t size) except -1:
-    cdef char* at = reserve(out, size + NUMBER_MAX_BYTES + 5)
+    cdef char* ptr = reserve(out, size + NUMBER_MAX_BYTES + 5)
     cdef size_t head
-    at[0] = c"$"
-    head = 1 + format_int64(size, at + 1)
-    at[head] = c"\r"
-    at[head + 1] = c"\n"
-    memcpy(at + head + 2, text, size)
-    at += head + 2 + size
-    at[0] = c"\r"
-    at[1] = c"\n"
+    ptr[0] = c"$"
+    head = 1 + format_int64(size, ptr + 1)
+    ptr[head] = c"\r"
+    ptr[head + 1] = c"\n"
+    memcpy(ptr + head + 2, text, size)
+    ptr += head + 2 + size
+    ptr[0] = c"\r"
+    ptr[1] = c"\n"
     out.size += head + size + 4
     return 0

@@ -247,22 +247,22 @@ cdef class LuaRuntime:
         cdef char* digits
         cdef double number
         cdef size_t size
-        cdef int place, kind, op = 0
+        cdef int index, kind, op = 0
         if not 0 < count <= COMMAND_ARGUMENTS_MAX_COUNT or lua.gc(state, GC_COUNT, 0) > self.kilobytes_max:
             return False
         if self.run is not None and (engine.session.resp != 2 or engine.session.store is not engine.store):
             return False
         try:
             reader.leave(0)
-            for place in range(count):
-                kind = lua.type(state, place + 1)
+            for index in range(count):
+                kind = lua.type(state, index + 1)
                 if kind == IS_STRING:
-                    text = lua.tolstring(state, place + 1, &size)
+                    text = lua.tolstring(state, index + 1, &size)
                 elif kind == IS_NUMBER:
-                    number = lua.tonumber(state, place + 1)
+                    number = lua.tonumber(state, index + 1)
                     if not -LUA_NUMBER_MAX < number < LUA_NUMBER_MAX:
                         return False
-                    text = digits = &self.numbers[place * NUMBER_BUFFER_BYTES]
+                    text = digits = &self.numbers[index * NUMBER_BUFFER_BYTES]
                     if number == <double><int64_t>number:
                         size = format_int64(<int64_t>number, digits)
                     else:
@@ -370,7 +370,7 @@ cdef class ScriptBatch:
         cdef SharedState core = self.core
         cdef Request* request = &self.requests[self.done]
         cdef Argument* a = &caller.reader.arguments[request.first]
-        cdef int op = request.op, at
+        cdef int op = request.op, i
         cdef int64_t keys = 0
         cdef bint bound = caller.owns != NULL or caller.clustered
         cdef CachedScript known
@@ -383,8 +383,8 @@ cdef class ScriptBatch:
             return False
         if not to_int64(a[2].ptr, a[2].size, &keys) or not 0 <= keys <= request.count - 3 or not caller.ensure_memory():
             return False
-        for at in range(3, request.count):
-            size += a[at].size
+        for i in range(3, request.count):
+            size += a[i].size
         if size > INLINE_MAX_BYTES:
             # Lua may not have enough memory for the arguments.
             return False
@@ -396,8 +396,8 @@ cdef class ScriptBatch:
             # Its flags restrict where it may run.
             return False
         if bound:
-            for at in range(<int>keys):
-                slot = slot_of(a[3 + at].ptr, a[3 + at].size)
+            for i in range(<int>keys):
+                slot = slot_of(a[3 + i].ptr, a[3 + i].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
                     return False
         known.used = True
@@ -497,16 +497,16 @@ cdef int enter(lua_State* state) noexcept nogil:
     """Register the sandbox's values. Return `redis.call`, `redis.pcall`, and functions that retain and release a script."""
     global new_state
     cdef LuaState* scene = new_state
-    cdef int at
+    cdef int i
     if scene == NULL or lua.gettop(state) != SANDBOX_REFS_COUNT:
         return 0
     new_state = NULL
     scene.lua = state
-    for at in range(SANDBOX_REFS_COUNT - 1, -1, -1):
-        scene.sandbox_refs[at] = lua.ref(state, REGISTRY)
-    for at in range(SHAPES_COUNT):
-        lua.pushlstring(state, hc_shapes[at], strlen(hc_shapes[at]))
-        scene.shapes[at] = lua.ref(state, REGISTRY)
+    for i in range(SANDBOX_REFS_COUNT - 1, -1, -1):
+        scene.sandbox_refs[i] = lua.ref(state, REGISTRY)
+    for i in range(SHAPES_COUNT):
+        lua.pushlstring(state, hc_shapes[i], strlen(hc_shapes[i]))
+        scene.shapes[i] = lua.ref(state, REGISTRY)
     lua.pushcclosure(state, <hc_lua_function>script_body, 0)
     scene.body = lua.ref(state, REGISTRY)
     push_caller(scene, scene.sandbox_refs[CALL], scene.sandbox_refs[SETTLE])
@@ -612,21 +612,21 @@ cdef int script_body(lua_State* state) noexcept:
     cdef Argument* a = play.arguments
     cdef const char* text
     cdef size_t size
-    cdef int at
+    cdef int i
     lua.rawgeti(state, REGISTRY, scene.sandbox_refs[PREPARE])
     lua.pushnumber(state, 3 if play.resp3 else 2)
     lua.call(state, 1, 0)
     lua.rawgeti(state, REGISTRY, scene.sandbox_refs[EXPLAINED])
     lua.rawgeti(state, REGISTRY, play.place)
     lua.createtable(state, play.keys_count, 0)
-    for at in range(play.keys_count):
-        lua.pushlstring(state, a[at].ptr, a[at].size)
-        lua.rawseti(state, -2, at + 1)
+    for i in range(play.keys_count):
+        lua.pushlstring(state, a[i].ptr, a[i].size)
+        lua.rawseti(state, -2, i + 1)
     a += play.keys_count
     lua.createtable(state, play.args_count, 0)
-    for at in range(play.args_count):
-        lua.pushlstring(state, a[at].ptr, a[at].size)
-        lua.rawseti(state, -2, at + 1)
+    for i in range(play.args_count):
+        lua.pushlstring(state, a[i].ptr, a[i].size)
+        lua.rawseti(state, -2, i + 1)
     if play.named:
         lua.rawgeti(state, REGISTRY, scene.sandbox_refs[GLOBALS])
         lua.pushvalue(state, 3)
@@ -656,17 +656,17 @@ cdef bint uses_resp2(LuaState* scene) noexcept:
     return (<LuaRuntime>scene.stage).run is None or (<LuaRuntime>scene.stage).engine.session.resp == 2
 
 
-cdef bint write_reply(lua_State* state, int at, OutputBuffer* out, int* shapes, bint resp3, int depth) noexcept:
+cdef bint write_reply(lua_State* state, int pos, OutputBuffer* out, int* shapes, bint resp3, int depth) noexcept:
     """Convert a Lua value to a reply. Return False if Lua code must convert it."""
-    cdef int kind = lua.type(state, at), place, count
+    cdef int kind = lua.type(state, pos), index, count
     cdef const char* text
     cdef size_t size
     if kind == IS_STRING:
-        text = lua.tolstring(state, at, &size)
+        text = lua.tolstring(state, pos, &size)
         add_bulk(out, text, size)
     elif kind == IS_NUMBER:
-        add_number(out, c":", <int64_t>lua.tonumber(state, at))
-    elif kind == IS_BOOLEAN and lua.toboolean(state, at):
+        add_number(out, c":", <int64_t>lua.tonumber(state, pos))
+    elif kind == IS_BOOLEAN and lua.toboolean(state, pos):
         add(out, b":1\r\n", 4)
     elif kind == IS_NIL or kind == IS_BOOLEAN:
         if resp3:
@@ -676,16 +676,16 @@ cdef bint write_reply(lua_State* state, int at, OutputBuffer* out, int* shapes, 
     elif kind != IS_TABLE or not depth or not lua.checkstack(state, 4):
         return False
     else:
-        for place in range(SHAPES_COUNT):
-            lua.rawgeti(state, REGISTRY, shapes[place])
-            lua.rawget(state, at)
+        for index in range(SHAPES_COUNT):
+            lua.rawgeti(state, REGISTRY, shapes[index])
+            lua.rawget(state, pos)
             if lua.type(state, -1) != IS_NIL:
                 return False
             lua.settop(state, -2)
-        count = <int>lua.objlen(state, at)
+        count = <int>lua.objlen(state, pos)
         add_number(out, c"*", count)
-        for place in range(count):
-            lua.rawgeti(state, at, place + 1)
+        for index in range(count):
+            lua.rawgeti(state, pos, index + 1)
             # Lua code handles arrays that end at a nil, and enforces the size limit.
             if lua.type(state, -1) == IS_NIL or out.size > REPLY_MAX_BYTES:
                 return False

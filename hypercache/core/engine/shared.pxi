@@ -180,13 +180,13 @@ cdef class SharedState:
         """Add a command to the name table."""
         cdef uint64_t[3] name
         cdef bytes text = entry.name.encode()
-        cdef int place
+        cdef int index
         pack_name(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), name)
-        place = place_of(name)
-        while self.ops[place] >= 0:
-            place = (place + 1) % NAME_BUCKETS_COUNT
-        self.names[place][0], self.names[place][1], self.names[place][2] = name[0], name[1], name[2]
-        self.ops[place] = op
+        index = place_of(name)
+        while self.ops[index] >= 0:
+            index = (index + 1) % NAME_BUCKETS_COUNT
+        self.names[index][0], self.names[index][1], self.names[index][2] = name[0], name[1], name[2]
+        self.ops[index] = op
         return self.describe(op, entry, runs)
 
     cdef int describe(self, int op, entry, bint runs) except -1:
@@ -265,36 +265,36 @@ cdef class SharedState:
         """Record the commands run since the last call with their average duration. Reading the clock costs as much as a GET."""
         cdef int64_t now = monotonic_ns()
         cdef int64_t took
-        cdef int at, place = 0
+        cdef int i, index = 0
         if self.ran_count:
             took = max(<int64_t>0, now - self.since_ns) // self.ran_count
-            while place < DURATIONS_COUNT - 1 and took >> 2 * place:
-                place += 1
-            for at in range(self.ran_count):
-                self.durations[self.ran[at]][place] += 1
-                self.total_ns[self.ran[at]] += took
+            while index < DURATIONS_COUNT - 1 and took >> 2 * index:
+                index += 1
+            for i in range(self.ran_count):
+                self.durations[self.ran[i]][index] += 1
+                self.total_ns[self.ran[i]] += took
             self.ran_count = 0
         self.since_ns = now
 
     cdef void record_time(self, int op, int64_t took) noexcept:
         """Record one command's duration."""
-        cdef int place = 0
-        while place < DURATIONS_COUNT - 1 and took >> 2 * place:
-            place += 1
-        self.durations[op][place] += 1
+        cdef int index = 0
+        while index < DURATIONS_COUNT - 1 and took >> 2 * index:
+            index += 1
+        self.durations[op][index] += 1
         self.total_ns[op] += took
 
     cdef inline int op_of(self, Argument* name) noexcept:
         cdef uint64_t[3] wanted
-        cdef int place
+        cdef int index
         if name.size > NAME_MAX_BYTES:
             return -1
         pack_name(name.ptr, name.size, wanted)
-        place = place_of(wanted)
-        while self.ops[place] >= 0:
-            if self.names[place][0] == wanted[0] and self.names[place][1] == wanted[1] and self.names[place][2] == wanted[2]:
-                return self.ops[place]
-            place = (place + 1) % NAME_BUCKETS_COUNT
+        index = place_of(wanted)
+        while self.ops[index] >= 0:
+            if self.names[index][0] == wanted[0] and self.names[index][1] == wanted[1] and self.names[index][2] == wanted[2]:
+                return self.ops[index]
+            index = (index + 1) % NAME_BUCKETS_COUNT
         return -1
 
     cdef OutputBuffer acquire_buffer(self):
@@ -314,18 +314,18 @@ cdef class SharedState:
 
 cdef inline void pack_name(const char* text, size_t size, uint64_t* name) noexcept nogil:
     """Pack a name, in upper case, and its length into three words. Only letters map to upper-case letters."""
-    cdef const uint8_t* at = <const uint8_t*>text
+    cdef const uint8_t* ptr = <const uint8_t*>text
     name[1] = name[2] = 0
     if size >= 8:
         # Overlapping reads avoid reading past the end.
-        name[0] = hc_read64(at)
-        name[1] = hc_read64(at + size - 8)
+        name[0] = hc_read64(ptr)
+        name[1] = hc_read64(ptr + size - 8)
         if size > 16:
-            name[2] = hc_read64(at + 8) & 0xDFDFDFDFDFDFDFDFULL
+            name[2] = hc_read64(ptr + 8) & 0xDFDFDFDFDFDFDFDFULL
     elif size >= 4:
-        name[0] = hc_read32(at) | hc_read32(at + size - 4) << 32
+        name[0] = hc_read32(ptr) | hc_read32(ptr + size - 4) << 32
     else:
-        name[0] = 0 if not size else <uint64_t>at[0] | <uint64_t>at[size >> 1] << 8 | <uint64_t>at[size - 1] << 16
+        name[0] = 0 if not size else <uint64_t>ptr[0] | <uint64_t>ptr[size >> 1] << 8 | <uint64_t>ptr[size - 1] << 16
     name[0] &= 0xDFDFDFDFDFDFDFDFULL
     name[1] &= 0xDFDFDFDFDFDFDFDFULL
     # The length goes into the unused case bits.

@@ -51,10 +51,10 @@ cdef class Transaction:
     cdef int add(self, Request* request, Argument* a) except -1:
         """Queue a command."""
         cdef size_t size = 0
-        cdef int at
+        cdef int i
         cdef void* moved
-        for at in range(request.count):
-            size += a[at].size
+        for i in range(request.count):
+            size += a[i].size
         if self.size + size > self.capacity:
             moved = realloc(self.data, 2 * (self.size + size))
             if moved == NULL:
@@ -67,10 +67,10 @@ cdef class Transaction:
             self.requests, self.requests_capacity = <Request*>moved, 2 * self.requests_capacity + 16
         self.requests[self.count] = request[0]
         self.requests[self.count].first = self.reader.first
-        for at in range(request.count):
-            memcpy(self.data + self.size, a[at].ptr, a[at].size)
-            self.reader.add_argument(<const char*>self.size, a[at].size)
-            self.size += a[at].size
+        for i in range(request.count):
+            memcpy(self.data + self.size, a[i].ptr, a[i].size)
+            self.reader.add_argument(<const char*>self.size, a[i].size)
+            self.size += a[i].size
         self.reader.first += self.reader.count
         self.reader.count = 0
         self.count += 1
@@ -79,9 +79,9 @@ cdef class Transaction:
 
     cdef void settle(self) noexcept:
         """Convert the argument offsets to pointers. No more commands may be added."""
-        cdef int at
-        for at in range(self.reader.first):
-            self.reader.arguments[at].ptr = self.data + <size_t>self.reader.arguments[at].ptr
+        cdef int i
+        for i in range(self.reader.first):
+            self.reader.arguments[i].ptr = self.data + <size_t>self.reader.arguments[i].ptr
 
     cdef void clear(self) noexcept:
         self.reader.leave(0)
@@ -168,7 +168,7 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
     cdef Transaction queue = engine.queue
     cdef RequestParser reader = engine.reader
     cdef Request* request
-    cdef int at
+    cdef int i
     cdef bint asked_python = False
     cdef size_t start = out.size + engine.large_bytes, size
     session = engine.session
@@ -189,10 +189,10 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
     queue.settle()
     engine.reader = queue.reader
     try:
-        for at in range(queue.count):
-            request = &queue.requests[at]
-            if at % BATCH_COUNT == 0:
-                engine.prefetch_all(request, min(queue.count - at, <int>BATCH_COUNT))
+        for i in range(queue.count):
+            request = &queue.requests[i]
+            if i % BATCH_COUNT == 0:
+                engine.prefetch_all(request, min(queue.count - i, <int>BATCH_COUNT))
             engine.last_op = request.op
             size = out.size + engine.large_bytes - start
             refusal = engine.python_engine.read_refusal(core.entries[request.op], size) if size > REPLY_UNCHECKED_BYTES else None

@@ -140,16 +140,16 @@ cdef class ChangeSender:
     cdef Py_ssize_t send_next(self, ReplicationPlan plan, Table table, list keys, Py_ssize_t first, change, list left) except -1:
         """Send each replica one message with the next keys. Return the index of the first unsent key."""
         cdef ReplicaSender listener
-        cdef Py_ssize_t at = first
+        cdef Py_ssize_t pos = first
         cdef bint is_full = False
         cdef bytes key
         try:
             for listener in plan.builders:
                 listener.keys = []
                 begin_batch(&listener.run, plan.store.name, RECORD_BATCH_BYTES)
-            while at < len(keys) and not is_full:
-                key = keys[at]
-                at += 1
+            while pos < len(keys) and not is_full:
+                key = keys[pos]
+                pos += 1
                 if plan.targets is None:
                     is_full = self.add(plan.builders[0], plan, table, key, change, left)
                     continue
@@ -162,7 +162,7 @@ cdef class ChangeSender:
                 if listener.run.count and not self.send(plan, listener, change):
                     # Sending a key twice is harmless.
                     return first
-            return at
+            return pos
         finally:
             for listener in plan.builders:
                 free_batch(&listener.run)
@@ -179,21 +179,21 @@ cdef class ChangeSender:
     cdef bint send(self, ReplicationPlan plan, ReplicaSender maker, change) except -1:
         """Send a message to its recipients. Return False if no request number is available."""
         cdef ReplicaSender listener
-        cdef Sender line = maker.conn
-        cdef size_t size = payload_bytes(&maker.run), begin = line.complete_size
-        cdef uint32_t number = line.next_number()
+        cdef Sender conn = maker.conn
+        cdef size_t size = payload_bytes(&maker.run), begin = conn.complete_size
+        cdef uint32_t number = conn.next_number()
         cdef list listeners = list(plan.listeners.values()) if plan.targets is None else [maker]
         for listener in listeners:
             if not number or number in listener.conn.awaited:
                 return False
         sent = self.make_sent(plan.store.name, b"", RECORDS_OPERATION, size, 0, change, None, self.make_keys(maker.keys, change))
-        line.begin(REPLICATE_DATA, IS_NUMBERED, number)
-        add_records_request(&line.out, &maker.run)
-        line.end()
+        conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
+        add_records_request(&conn.out, &maker.run)
+        conn.end()
         for listener in listeners:
             if listener is not maker:
                 listener.conn.out.size = listener.conn.complete_size
-                add(&listener.conn.out, line.out.ptr + begin, line.complete_size - begin)
+                add(&listener.conn.out, conn.out.ptr + begin, conn.complete_size - begin)
                 listener.conn.keep(REPLICATE_DATA)
             listener.window[number] = sent
             listener.feed.unanswered_bytes += size
@@ -210,10 +210,10 @@ cdef inline size_t payload_bytes(RecordBatch* run) noexcept:
 
 cdef int add_records_request(OutputBuffer* out, RecordBatch* run) except -1:
     """Append the ReplicateData message for a batch (`hypercache.changes.message_builder.records_request`)."""
-    cdef uint8_t* at = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES)
-    memset(at, 0, REPLICATE_HEAD_BYTES)
-    at[0], at[1] = RECORDS_OPERATION, <uint8_t>run.head.ptr[0]
-    hc_put32(at + 6, <uint32_t>(run.head.size + run.deletions.size + run.records.size))
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES)
+    memset(ptr, 0, REPLICATE_HEAD_BYTES)
+    ptr[0], ptr[1] = RECORDS_OPERATION, <uint8_t>run.head.ptr[0]
+    hc_put32(ptr + 6, <uint32_t>(run.head.size + run.deletions.size + run.records.size))
     out.size += REPLICATE_HEAD_BYTES
     hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
     add(out, run.head.ptr + BATCH_HEAD_BYTES, run.head.size - BATCH_HEAD_BYTES)

@@ -116,16 +116,16 @@ cdef class Layout:
         """Append a message. Return False to fall back to Python."""
         cdef size_t begin = out.size
         cdef LayoutField* part
-        cdef int at
+        cdef int i
         cdef const char* text
         cdef Py_ssize_t size
         memset(reserve(out, self.fixed_bytes), 0, self.fixed_bytes)
         out.size += self.fixed_bytes
-        for at in range(self.count):
-            part = &self.parts[at]
+        for i in range(self.count):
+            part = &self.parts[i]
             if part.kind == RESERVED_PART or part.kind == ANNOUNCING_PART:
                 continue
-            value = getattr(message, self.names[at])
+            value = getattr(message, self.names[i])
             if part.kind == FLAG_PART:
                 out.ptr[begin + part.place] = 1 if value else 0
                 continue
@@ -139,7 +139,7 @@ cdef class Layout:
                     return False
                 continue
             if part.kind == ENTRIES_PART:
-                if type(value) is not tuple or not (<Layout>self.entries[at]).write_all(<tuple>value, out):
+                if type(value) is not tuple or not (<Layout>self.entries[i]).write_all(<tuple>value, out):
                     return False
                 size = len(<tuple>value)
             else:
@@ -198,12 +198,12 @@ cdef class Layout:
         cdef list fields = [], entries
         cdef LayoutField* part
         cdef uint64_t size
-        cdef int at
+        cdef int i
         if end - cursor[0] < self.fixed_bytes:
             return None
         cursor[0] += self.fixed_bytes
-        for at in range(self.count):
-            part = &self.parts[at]
+        for i in range(self.count):
+            part = &self.parts[i]
             if part.kind == NUMBER_PART:
                 fields.append(number_of_part(fixed, part))
             elif part.kind == FLAG_PART:
@@ -213,7 +213,7 @@ cdef class Layout:
             elif part.kind == ENTRIES_PART:
                 entries = []
                 for size in range(number_of_part(fixed, &self.parts[part.place])):
-                    entry = (<Layout>self.entries[at]).read(data, cursor, end)
+                    entry = (<Layout>self.entries[i]).read(data, cursor, end)
                     if entry is None:
                         return None
                     entries.append(entry)
@@ -242,17 +242,17 @@ cdef class Layout:
 
     cdef object read_extended(self, const uint8_t* payload, size_t size, extended, extension):
         """Decode a version 0x02 payload with a request number and an optional stamp into an event. Return None for any other."""
-        cdef size_t at = NUMBERED_BYTES
+        cdef size_t pos = NUMBERED_BYTES
         if size < NUMBERED_BYTES or self.trails:
             return None
         if payload[0] == IS_NUMBERED or payload[0] == IS_NUMBERED | IS_REPLY:
             head = extension(hc_u32(payload + 1), payload[0] != IS_NUMBERED)
-        elif payload[0] == IS_NUMBERED | IS_STAMPED and size >= at + 16:
-            head = extension(hc_u32(payload + 1), False, 0, stamp_from(hc_u64(payload + at), hc_u64(payload + at + 8)))
-            at += 16
+        elif payload[0] == IS_NUMBERED | IS_STAMPED and size >= pos + 16:
+            head = extension(hc_u32(payload + 1), False, 0, stamp_from(hc_u64(payload + pos), hc_u64(payload + pos + 8)))
+            pos += 16
         else:
             return None
-        message = self.read(payload, &at, size)
+        message = self.read(payload, &pos, size)
         return None if message is None else extended(message, head, size)
 
     # Batches of frames
@@ -299,16 +299,16 @@ cdef class Layout:
 
 cdef inline bint put_part(char* fixed, LayoutField* part, uint64_t number) noexcept nogil:
     """Write a number into a fixed-size field. Return False if it does not fit."""
-    cdef size_t at
-    for at in range(part.size):
-        fixed[part.place + part.size - 1 - at] = <char>number
+    cdef size_t i
+    for i in range(part.size):
+        fixed[part.place + part.size - 1 - i] = <char>number
         number >>= 8
     return not number
 
 
 cdef inline uint64_t number_of_part(const uint8_t* fixed, LayoutField* part) noexcept nogil:
     cdef uint64_t number = 0
-    cdef size_t at
-    for at in range(part.size):
-        number = number << 8 | fixed[part.place + at]
+    cdef size_t i
+    for i in range(part.size):
+        number = number << 8 | fixed[part.place + i]
     return number

@@ -39,45 +39,45 @@ cdef inline bint is_raft_response(uint8_t type) noexcept:
     return type == APPEND_RESPONSE or type == PROPOSE_RESPONSE or type == READ_INDEX_RESPONSE
 
 
-cdef object message_in(PeerConnection line, Frame* frame):
+cdef object message_in(PeerConnection conn, Frame* frame):
     """Decode a frame's message, or return None if it is invalid."""
-    cdef size_t at = 0
-    layout = line.layouts.get(frame.type)
+    cdef size_t pos = 0
+    layout = conn.layouts.get(frame.type)
     if layout is None:
-        layout = line.layouts[frame.type] = line.peer.factory.router.schema.by_type(frame.type).LAYOUT
-    return (<Layout?>layout).read(frame.body, &at, frame.size)
+        layout = conn.layouts[frame.type] = conn.peer.factory.router.schema.by_type(frame.type).LAYOUT
+    return (<Layout?>layout).read(frame.body, &pos, frame.size)
 
 
-cdef bint handle_raft_request(PeerConnection line, Frame* frame) except -1:
+cdef bint handle_raft_request(PeerConnection conn, Frame* frame) except -1:
     """Pass a request to its handler with a promise for the response (`hypercache.raft_driver.links.RaftHandler.take`)."""
     cdef Promise promise
-    handler = line.handler_for(frame.type)
+    handler = conn.handler_for(frame.type)
     # Python handles the request that reaches the limit and pauses reading.
-    if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or line.answering.later >= PROMISES_MAX_COUNT - 1:
+    if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or conn.answering.later >= PROMISES_MAX_COUNT - 1:
         return False
-    message = message_in(line, frame)
+    message = message_in(conn, frame)
     if message is None:
         return False
     promise = Promise()
-    promise.conn, promise.type, promise.exchange, promise.since_ns = line, frame.type, frame.exchange, monotonic_ns()
-    line.answering.later += 1
-    line.fast_path_only = False
+    promise.conn, promise.type, promise.exchange, promise.since_ns = conn, frame.type, frame.exchange, monotonic_ns()
+    conn.answering.later += 1
+    conn.fast_path_only = False
     try:
-        answer = handler.take(line.peer, message, promise)
+        answer = handler.take(conn.peer, message, promise)
     except Exception:
         # A handler's bug must not break the link: the peer gets an internal error.
-        answer = line.answering.internal_error(frame.type)
+        answer = conn.answering.internal_error(frame.type)
     if answer is not None and answer is not promise:
         promise.callback(answer)
     return True
 
 
-cdef bint handle_raft_response(PeerConnection line, Frame* frame) except -1:
+cdef bint handle_raft_response(PeerConnection conn, Frame* frame) except -1:
     """Pass a response to the sink of its request."""
-    message = message_in(line, frame) if frame.flags == IS_NUMBERED | IS_REPLY else None
-    sink = None if message is None else line.sink_of(frame.exchange, frame.type, line.now)
+    message = message_in(conn, frame) if frame.flags == IS_NUMBERED | IS_REPLY else None
+    sink = None if message is None else conn.sink_of(frame.exchange, frame.type, conn.now)
     if sink is None:
         return False
-    line.fast_path_only = False
-    line.deliver(sink, frame.exchange, message)
+    conn.fast_path_only = False
+    conn.deliver(sink, frame.exchange, message)
     return True

@@ -312,8 +312,8 @@ cdef class PeerConnection(Sender):
         return 0
 
 
-cdef inline bint is_named(bytes name, const uint8_t* at, size_t size) noexcept:
-    return <size_t>PyBytes_GET_SIZE(name) == size and not memcmp(PyBytes_AS_STRING(name), at, size)
+cdef inline bint is_named(bytes name, const uint8_t* ptr, size_t size) noexcept:
+    return <size_t>PyBytes_GET_SIZE(name) == size and not memcmp(PyBytes_AS_STRING(name), ptr, size)
 
 
 @cython.final
@@ -325,85 +325,85 @@ cdef class CommandExecutor:
     cdef bytes store
     cdef uint8_t resp
 
-    cdef bint serves(self, PeerConnection line, const uint8_t* head) except -1:
+    cdef bint serves(self, PeerConnection conn, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
         if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not self.engine.table.direct:
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
             return False
-        return not (self.room.is_in_use or self.departures.waiting_bytes) and line.outgoing.writable
+        return not (self.room.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
 
 
-cdef CommandExecutor desk_for(PeerConnection line, const uint8_t* head):
+cdef CommandExecutor desk_for(PeerConnection conn, const uint8_t* head):
     """Return the executor for a message's commands, or None to fall back to Python."""
-    cdef CommandExecutor desk = line.desk
-    line.desk = None
+    cdef CommandExecutor desk = conn.desk
+    conn.desk = None
     if desk is not None:
-        if desk.serves(line, head):
+        if desk.serves(conn, head):
             return desk
         desk.desk.served(0)
-    handler, store = line.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
-    found = handler.desk_for(line.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
+    handler, store = conn.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
+    found = handler.desk_for(conn.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
     if found is None:
         return None
     desk = CommandExecutor()
     desk.desk, desk.engine, desk.store, desk.resp = found, found.engine, store, head[1]
-    desk.room, desk.departures = handler.room, line.peer.departures
+    desk.room, desk.departures = handler.room, conn.peer.departures
     desk.engine.refresh_cached_state()
     return desk
 
 
-cdef bint handle_command(PeerConnection line, Frame* frame) except -1:
+cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     """Run forwarded commands and respond with their replies (`hypercache.routing.command_handler`)."""
-    cdef const uint8_t* at = frame.body
+    cdef const uint8_t* ptr = frame.body
     cdef CommandExecutor desk
     cdef Engine engine
     cdef OutputBuffer out
     cdef size_t head
     # The header is the store name's length, the RESP version and flags.
-    if frame.flags != IS_NUMBERED or frame.size < 3 or at[2]:
+    if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2]:
         return False
-    head = 3 + at[0]
-    desk = desk_for(line, at) if head <= frame.size else None
+    head = 3 + ptr[0]
+    desk = desk_for(conn, ptr) if head <= frame.size else None
     if desk is None:
         return False
     engine = desk.engine
     out = engine.core.acquire_buffer()
     try:
-        engine.run_and_flush(<const char*>at + head, frame.size - head, line.now_ms, &out)
-        if line.loop is not None:
-            line.loop.check_python_calls(engine.core)
-        if engine.large_strings is None and not engine.stalled and out.size + NUMBERED_BYTES <= line.max_payload[COMMAND_REPLY]:
-            line.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
-            add(&line.out, out.ptr, out.size)
-            line.end()
+        engine.run_and_flush(<const char*>ptr + head, frame.size - head, conn.now_ms, &out)
+        if conn.loop is not None:
+            conn.loop.check_python_calls(engine.core)
+        if engine.large_strings is None and not engine.stalled and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]:
+            conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
+            add(&conn.out, out.ptr, out.size)
+            conn.end()
             if out.size > LARGE_REPLIES_BYTES or engine.closing or engine.buffered_size or engine.arriving is not None:
                 desk.desk.served(out.size)
             else:
-                line.desk = desk
-            line.note_change(engine.table)
+                conn.desk = desk
+            conn.note_change(engine.table)
         else:
             # The response may be ready at once and must follow the earlier ones.
-            line.fast_path_only = False
-            line.send(False)
+            conn.fast_path_only = False
+            conn.send(False)
             pieces = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-            line.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
+            conn.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
             desk.desk.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.
-        line.send(False)
-        line.link.answer(None, COMMAND, frame.exchange)
+        conn.send(False)
+        conn.link.answer(None, COMMAND, frame.exchange)
     finally:
         engine.large_strings = None
         engine.core.release_buffer(&out)
     return True
 
 
-cdef bint handle_command_reply(PeerConnection line, Frame* frame) except -1:
+cdef bint handle_command_reply(PeerConnection conn, Frame* frame) except -1:
     """Pass forwarded replies to the sink of their request."""
-    sink = line.sink_of(frame.exchange, COMMAND_REPLY, line.now) if frame.flags == IS_NUMBERED | IS_REPLY else None
+    sink = conn.sink_of(frame.exchange, COMMAND_REPLY, conn.now) if frame.flags == IS_NUMBERED | IS_REPLY else None
     if sink is None:
         return False
     replies = PyBytes_FromStringAndSize(<const char*>frame.body, frame.size)
-    line.deliver(sink, frame.exchange, replies if type(sink) is NodeBatch else line.reply(replies))
+    conn.deliver(sink, frame.exchange, replies if type(sink) is NodeBatch else conn.reply(replies))
     return True

@@ -27,9 +27,9 @@ def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint o
     return apply_batch(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
-cdef int64_t apply_batch(store, const uint8_t* at, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
+cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
     """Apply the records of a SlotRecords payload given as a pointer range."""
-    cdef uint32_t count, place
+    cdef uint32_t count, index
     cdef size_t key_bytes, value_bytes
     cdef uint64_t clock
     cdef Lookup[LOOKUP_BATCH_COUNT] sought
@@ -37,16 +37,16 @@ cdef int64_t apply_batch(store, const uint8_t* at, const uint8_t* end, int64_t l
     cdef RecordApplier filling
     cdef Table table
     cdef int taken, operation
-    if type(store.table) is not Table or not is_complete_batch(at, end):
+    if type(store.table) is not Table or not is_complete_batch(ptr, end):
         return 0
-    count = hc_u32(at + 1)
-    at += BATCH_HEAD_BYTES + at[0]
+    count = hc_u32(ptr + 1)
+    ptr += BATCH_HEAD_BYTES + ptr[0]
     filling = RecordApplier(store)
     table = filling.table
-    for place in range(count):
-        if place % LOOKUP_BATCH_COUNT == 0:
-            at = prefetch_records(table, at, sought, min(count - place, <uint32_t>LOOKUP_BATCH_COUNT))
-        each = &sought[place % LOOKUP_BATCH_COUNT]
+    for index in range(count):
+        if index % LOOKUP_BATCH_COUNT == 0:
+            ptr = prefetch_records(table, ptr, sought, min(count - index, <uint32_t>LOOKUP_BATCH_COUNT))
+        each = &sought[index % LOOKUP_BATCH_COUNT]
         key_bytes, value_bytes = hc_u32(each.ptr), hc_u32(each.ptr + 4)
         clock = hc_u64(each.ptr + 9)
         if each.ptr[8] == RECORD_KIND:
@@ -57,11 +57,11 @@ cdef int64_t apply_batch(store, const uint8_t* at, const uint8_t* end, int64_t l
         elif each.ptr[8] == TOMBSTONE_KIND:
             operation = DELETE_RECORD
         else:
-            return place
+            return index
         if <int64_t>(clock >> 16) > latest_ms:
-            return place
+            return index
         if operation != DELETE_RECORD and has_room is not None and not has_room(store):
-            return place
+            return index
         taken = filling.apply_hashed(
             operation,
             <const char*>each.ptr + ENTRY_HEAD_BYTES,
@@ -74,7 +74,7 @@ cdef int64_t apply_batch(store, const uint8_t* at, const uint8_t* end, int64_t l
             each.hashed,
         )
         if not taken or (only_later and taken != APPLIED):
-            return place
+            return index
         if taken == APPLIED and (table.received is not None or table.dirty):
             key = PyBytes_FromStringAndSize(<const char*>each.ptr + ENTRY_HEAD_BYTES, key_bytes)
             if table.received is not None:
@@ -119,38 +119,38 @@ cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
     return True
 
 
-cdef const uint8_t* prefetch_records(Table table, const uint8_t* at, Lookup* sought, uint32_t count) noexcept:
+cdef const uint8_t* prefetch_records(Table table, const uint8_t* ptr, Lookup* sought, uint32_t count) noexcept:
     """Prefetch for the next `count` records. Return a pointer past them."""
-    cdef uint32_t place
+    cdef uint32_t index
     cdef size_t size
-    for place in range(count):
-        size = hc_u32(at)
-        sought[place].ptr = at
-        sought[place].slot = slot_of(<const char*>at + ENTRY_HEAD_BYTES, size)
-        sought[place].hashed = hash_of(<const char*>at + ENTRY_HEAD_BYTES, size)
-        at += ENTRY_HEAD_BYTES + size + hc_u32(at + 4)
-        prefetch_slot(&table.root, sought[place].slot)
-    for place in range(count):
-        prefetch_bucket(&table.root, sought[place].slot, sought[place].hashed)
-    for place in range(count):
-        prefetch_record(&table.root, sought[place].slot, sought[place].hashed)
-    return at
+    for index in range(count):
+        size = hc_u32(ptr)
+        sought[index].ptr = ptr
+        sought[index].slot = slot_of(<const char*>ptr + ENTRY_HEAD_BYTES, size)
+        sought[index].hashed = hash_of(<const char*>ptr + ENTRY_HEAD_BYTES, size)
+        ptr += ENTRY_HEAD_BYTES + size + hc_u32(ptr + 4)
+        prefetch_slot(&table.root, sought[index].slot)
+    for index in range(count):
+        prefetch_bucket(&table.root, sought[index].slot, sought[index].hashed)
+    for index in range(count):
+        prefetch_record(&table.root, sought[index].slot, sought[index].hashed)
+    return ptr
 
 
-cdef bint is_complete_batch(const uint8_t* at, const uint8_t* end) noexcept nogil:
+cdef bint is_complete_batch(const uint8_t* ptr, const uint8_t* end) noexcept nogil:
     """Return whether a payload contains all the records that it announces."""
     cdef uint32_t left
     cdef size_t size
-    if end - at < BATCH_HEAD_BYTES or end - at < BATCH_HEAD_BYTES + at[0]:
+    if end - ptr < BATCH_HEAD_BYTES or end - ptr < BATCH_HEAD_BYTES + ptr[0]:
         return False
-    left = hc_u32(at + 1)
-    at += BATCH_HEAD_BYTES + at[0]
+    left = hc_u32(ptr + 1)
+    ptr += BATCH_HEAD_BYTES + ptr[0]
     while left:
-        if end - at < ENTRY_HEAD_BYTES:
+        if end - ptr < ENTRY_HEAD_BYTES:
             return False
-        size = <size_t>hc_u32(at) + hc_u32(at + 4)
-        if hc_u32(at) > KEY_MAX_BYTES or <size_t>(end - at) - ENTRY_HEAD_BYTES < size:
+        size = <size_t>hc_u32(ptr) + hc_u32(ptr + 4)
+        if hc_u32(ptr) > KEY_MAX_BYTES or <size_t>(end - ptr) - ENTRY_HEAD_BYTES < size:
             return False
-        at += ENTRY_HEAD_BYTES + size
+        ptr += ENTRY_HEAD_BYTES + size
         left -= 1
     return True

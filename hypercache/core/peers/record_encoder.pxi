@@ -21,15 +21,15 @@ cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) e
     """Append a record with an inline value."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record)
     cdef bint typed = record.value_size & PACKED != 0
-    cdef uint8_t* at = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
-    hc_put32(at, <uint32_t>key_bytes)
-    hc_put32(at + 4, <uint32_t>value_bytes)
-    at[8] = TYPED_KIND if typed else RECORD_KIND
-    hc_put64(at + 9, record.clock | (TYPED_CLOCK if typed else 0))
-    hc_put64(at + 17, origin_of(record, own))
-    hc_put64(at + 25, <uint64_t>deadline_of(record))
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
+    hc_put32(ptr, <uint32_t>key_bytes)
+    hc_put32(ptr + 4, <uint32_t>value_bytes)
+    ptr[8] = TYPED_KIND if typed else RECORD_KIND
+    hc_put64(ptr + 9, record.clock | (TYPED_CLOCK if typed else 0))
+    hc_put64(ptr + 17, origin_of(record, own))
+    hc_put64(ptr + 25, <uint64_t>deadline_of(record))
     # Key and value are contiguous.
-    memcpy(at + ENTRY_HEAD_BYTES, key_ptr(record), key_bytes + value_bytes)
+    memcpy(ptr + ENTRY_HEAD_BYTES, key_ptr(record), key_bytes + value_bytes)
     out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
     return 0
 
@@ -49,14 +49,14 @@ cdef int begin_batch_header(OutputBuffer* out, bytes store) except -1:
 cdef int add_deleted(OutputBuffer* out, bytes key, stamp, bint evicted) except -1:
     """Append a deletion."""
     cdef size_t key_bytes = PyBytes_GET_SIZE(key)
-    cdef uint8_t* at = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes)
-    hc_put32(at, <uint32_t>key_bytes)
-    hc_put32(at + 4, 0)
-    at[8] = EVICTED_KIND if evicted else TOMBSTONE_KIND
-    hc_put64(at + 9, stamp >> 64)
-    hc_put64(at + 17, stamp & 0xFFFFFFFFFFFFFFFF)
-    hc_put64(at + 25, 0)
-    memcpy(at + ENTRY_HEAD_BYTES, PyBytes_AS_STRING(key), key_bytes)
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes)
+    hc_put32(ptr, <uint32_t>key_bytes)
+    hc_put32(ptr + 4, 0)
+    ptr[8] = EVICTED_KIND if evicted else TOMBSTONE_KIND
+    hc_put64(ptr + 9, stamp >> 64)
+    hc_put64(ptr + 17, stamp & 0xFFFFFFFFFFFFFFFF)
+    hc_put64(ptr + 25, 0)
+    memcpy(ptr + ENTRY_HEAD_BYTES, PyBytes_AS_STRING(key), key_bytes)
     out.size += ENTRY_HEAD_BYTES + key_bytes
     return 0
 
@@ -68,9 +68,9 @@ cdef struct RecordBatch:
     Py_ssize_t maximum  # stop at this many bytes
 
 
-cdef int begin_batch(RecordBatch* run, str name, Py_ssize_t most) except -1:
+cdef int begin_batch(RecordBatch* run, str name, Py_ssize_t maximum) except -1:
     memset(run, 0, sizeof(RecordBatch))
-    run.maximum = most
+    run.maximum = maximum
     return begin_batch_header(&run.head, name.encode())
 
 
@@ -80,13 +80,13 @@ cdef inline bint is_batch_full(RecordBatch* run) noexcept:
 
 cdef bytes batch_bytes(RecordBatch* run):
     cdef bytes told = PyBytes_FromStringAndSize(NULL, run.head.size + run.deletions.size + run.records.size)
-    cdef char* at = PyBytes_AS_STRING(told)
+    cdef char* ptr = PyBytes_AS_STRING(told)
     hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
-    memcpy(at, run.head.ptr, run.head.size)
+    memcpy(ptr, run.head.ptr, run.head.size)
     if run.deletions.size:
-        memcpy(at + run.head.size, run.deletions.ptr, run.deletions.size)
+        memcpy(ptr + run.head.size, run.deletions.ptr, run.deletions.size)
     if run.records.size:
-        memcpy(at + run.head.size + run.deletions.size, run.records.ptr, run.records.size)
+        memcpy(ptr + run.head.size + run.deletions.size, run.records.ptr, run.records.size)
     return told
 
 

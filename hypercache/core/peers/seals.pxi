@@ -16,13 +16,13 @@ cdef bytes nonce_of(uint64_t sequence):
     return PyBytes_FromStringAndSize(<char*>nonce, sizeof(nonce))
 
 
-cdef void write_seal(uint8_t* at, uint32_t covered, const char* signature) noexcept:
-    hc_put32(at, MAGIC)
-    at[4], at[5], at[FRAME_HEAD_BYTES] = EXTENDED, SEAL, 0
-    hc_put32(at + 6, SEAL_PAYLOAD_BYTES)
-    hc_put32(at + FRAME_HEAD_BYTES + 1, covered)
-    memcpy(at + SIGNATURE_AT, signature, SIGNATURE_BYTES)
-    hc_put32(at + 10, hc_crc32(at + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
+cdef void write_seal(uint8_t* ptr, uint32_t covered, const char* signature) noexcept:
+    hc_put32(ptr, MAGIC)
+    ptr[4], ptr[5], ptr[FRAME_HEAD_BYTES] = EXTENDED, SEAL, 0
+    hc_put32(ptr + 6, SEAL_PAYLOAD_BYTES)
+    hc_put32(ptr + FRAME_HEAD_BYTES + 1, covered)
+    memcpy(ptr + SIGNATURE_AT, signature, SIGNATURE_BYTES)
+    hc_put32(ptr + 10, hc_crc32(ptr + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
 
 
 cdef bint put_seal(sealer, OutputBuffer* out) except -1:
@@ -46,24 +46,24 @@ cdef size_t open_seals(unsealer, char* data, size_t size, size_t* verified) exce
     Their frames are moved to the front, and ``verified`` is set to the size of those frames.
     """
     cdef uint8_t[SEAL_BYTES] expected
-    cdef size_t at = 0, covered
+    cdef size_t pos = 0, covered
     cdef uint64_t sequence
     verified[0] = 0
     if unsealer.held or unsealer.fault is not None:
         return 0
-    while size - at >= SEAL_BYTES:
-        covered = hc_u32(<uint8_t*>data + at + FRAME_HEAD_BYTES + 1)
-        write_seal(expected, <uint32_t>covered, data + at + SIGNATURE_AT)
-        if memcmp(expected, data + at, SEAL_BYTES) or covered > size - at - SEAL_BYTES or covered > <size_t>unsealer.most:
+    while size - pos >= SEAL_BYTES:
+        covered = hc_u32(<uint8_t*>data + pos + FRAME_HEAD_BYTES + 1)
+        write_seal(expected, <uint32_t>covered, data + pos + SIGNATURE_AT)
+        if memcmp(expected, data + pos, SEAL_BYTES) or covered > size - pos - SEAL_BYTES or covered > <size_t>unsealer.most:
             break
         sequence = unsealer.sequence
-        signature = PyBytes_FromStringAndSize(data + at + SIGNATURE_AT, SIGNATURE_BYTES)
+        signature = PyBytes_FromStringAndSize(data + pos + SIGNATURE_AT, SIGNATURE_BYTES)
         try:
-            unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(data + at + SEAL_BYTES, covered, PyBUF_READ))
+            unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(data + pos + SEAL_BYTES, covered, PyBUF_READ))
         except Exception:
             break
         unsealer.sequence = sequence + 1
-        memmove(data + verified[0], data + at + SEAL_BYTES, covered)
+        memmove(data + verified[0], data + pos + SEAL_BYTES, covered)
         verified[0] += covered
-        at += SEAL_BYTES + covered
-    return at
+        pos += SEAL_BYTES + covered
+    return pos

@@ -107,24 +107,24 @@ cdef class Sender:
 
     cdef int begin(self, uint8_t type, uint8_t flags, uint32_t exchange) except -1:
         """Start a frame; the caller appends its message to `out`. A frame that is not ended is discarded."""
-        cdef uint8_t* at
+        cdef uint8_t* ptr
         self.out.size = self.complete_size
-        at = <uint8_t*>reserve(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES)
-        hc_put32(at, MAGIC)
-        at[4], at[5], at[FRAME_HEAD_BYTES] = EXTENDED, type, flags
-        hc_put32(at + FRAME_HEAD_BYTES + 1, exchange)
+        ptr = <uint8_t*>reserve(&self.out, FRAME_HEAD_BYTES + NUMBERED_BYTES)
+        hc_put32(ptr, MAGIC)
+        ptr[4], ptr[5], ptr[FRAME_HEAD_BYTES] = EXTENDED, type, flags
+        hc_put32(ptr + FRAME_HEAD_BYTES + 1, exchange)
         self.out.size += FRAME_HEAD_BYTES + (NUMBERED_BYTES if flags & IS_NUMBERED else 1)
         return 0
 
     cdef bint end(self) except -1:
         """Finish and count the current frame. Return False if it is too large for the peer."""
-        cdef uint8_t* at = <uint8_t*>self.out.ptr + self.complete_size
+        cdef uint8_t* ptr = <uint8_t*>self.out.ptr + self.complete_size
         cdef size_t size = self.out.size - self.complete_size - FRAME_HEAD_BYTES
-        if size > self.max_payload[at[5]]:
+        if size > self.max_payload[ptr[5]]:
             return False
-        hc_put32(at + 6, <uint32_t>size)
-        hc_put32(at + 10, <uint32_t>crc32_of(at + FRAME_HEAD_BYTES, size))
-        return self.keep(at[5])
+        hc_put32(ptr + 6, <uint32_t>size)
+        hc_put32(ptr + 10, <uint32_t>crc32_of(ptr + FRAME_HEAD_BYTES, size))
+        return self.keep(ptr[5])
 
     cdef bint keep(self, uint8_t type) except -1:
         """Commit the bytes appended to `out` as a complete frame."""

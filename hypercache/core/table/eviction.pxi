@@ -30,26 +30,26 @@ cdef int evict(Table table) except -1:
     cdef Victim* each
     cdef int samples = min(max(table.samples, 1), SAMPLED_MAX_COUNT)
     cdef int wanted = <int>min(<uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS))
-    cdef int at, place, count, chosen = 0
+    cdef int i, index, count, chosen = 0
     if table.dirty is not None and not table.alone:
         wanted = 1
     count = next_sample(table, found, samples * wanted)
     # A separate loop: no branch depends on a record, so the cache misses overlap.
-    for at in range(count):
-        found[at].score = score_of(table, record_in(found[at].entry))
-    for at in range(count):
-        each = &found[at]
+    for i in range(count):
+        found[i].score = score_of(table, record_in(found[i].entry))
+    for i in range(count):
+        each = &found[i]
         if chosen < wanted:
             chosen += 1
         elif each.score <= worst[chosen - 1].score:
             continue
-        place = chosen - 1
-        while place and worst[place - 1].score < each.score:
-            worst[place] = worst[place - 1]
-            place -= 1
-        worst[place] = each[0]
-    for at in range(chosen):
-        evict_victim(table, &worst[at])
+        index = chosen - 1
+        while index and worst[index - 1].score < each.score:
+            worst[index] = worst[index - 1]
+            index -= 1
+        worst[index] = each[0]
+    for i in range(chosen):
+        evict_victim(table, &worst[i])
     prefetch_next_sample(table, count)
     return chosen
 
@@ -59,7 +59,7 @@ cdef void prefetch_next_sample(Table table, int count) noexcept:
     cdef Node* group
     cdef Node* leaf
     cdef uint64_t* entries
-    cdef uint32_t at
+    cdef uint32_t i
     cdef int which
     if table.hand.length != SLOT_DEPTH or table.root.ptr == NULL or table.policy & VOLATILE:
         return
@@ -71,9 +71,9 @@ cdef void prefetch_next_sample(Table table, int count) noexcept:
         if count <= 0 or leaf.size > SAMPLED_MAX_COUNT // 2:
             return
         entries = <uint64_t*>leaf.ptr
-        for at in range(leaf.size):
+        for i in range(leaf.size):
             # Branchless, as in `next_sample`: an empty bucket prefetches the leaf again.
-            prefetch(record_in(entries[at] | (<uint64_t>entries & -<uint64_t>(entries[at] == 0))))
+            prefetch(record_in(entries[i] | (<uint64_t>entries & -<uint64_t>(entries[i] == 0))))
         count -= leaf.count
         if which + 2 * PREFETCH_DISTANCE < fanout(1):
             prefetch((leaf + 2 * PREFETCH_DISTANCE).ptr)
@@ -87,7 +87,7 @@ cdef int next_sample(Table table, Victim* found, int count) except -1:
     """
     cdef Node* leaf
     cdef uint64_t* entries
-    cdef uint32_t at, slot
+    cdef uint32_t pos, slot
     cdef int have = 0
     cdef bint around = False, expiring = table.policy & VOLATILE != 0
     cdef object owned = table.owned
@@ -106,21 +106,21 @@ cdef int next_sample(Table table, Victim* found, int count) except -1:
             prefetch((leaf + PREFETCH_DISTANCE).ptr)
         slot = table.hand.digits[0] << 7 | table.hand.digits[1]
         entries = <uint64_t*>leaf.ptr
-        at = table.hand_bucket if owned is None or owned[slot] else leaf.size
-        while at < leaf.size and have < count and not (expiring or around):
+        pos = table.hand_bucket if owned is None or owned[slot] else leaf.size
+        while pos < leaf.size and have < count and not (expiring or around):
             # Branchless: occupancy is random, and a misprediction costs as much as scanning 10 buckets.
-            found[have].entry, found[have].slot = entries[at], slot
-            have += entries[at] != 0
-            at += 1
-        while at < leaf.size and have < count:
-            if entries[at] and (not expiring or record_in(entries[at]).key_size & EXPIRES):
-                if around and have and entries[at] == found[0].entry:
+            found[have].entry, found[have].slot = entries[pos], slot
+            have += entries[pos] != 0
+            pos += 1
+        while pos < leaf.size and have < count:
+            if entries[pos] and (not expiring or record_in(entries[pos]).key_size & EXPIRES):
+                if around and have and entries[pos] == found[0].entry:
                     return have
-                found[have].entry, found[have].slot = entries[at], slot
+                found[have].entry, found[have].slot = entries[pos], slot
                 have += 1
-            at += 1
-        table.hand_bucket = at
-        if at >= leaf.size:
+            pos += 1
+        table.hand_bucket = pos
+        if pos >= leaf.size:
             table.hand_bucket = 0
             if not advance_cursor(&table.hand):
                 if around:
@@ -173,18 +173,18 @@ cdef int unlink_victim(Table table, Victim* found) except -1:
     cdef Node* group = child_at(&table.root, found.slot >> 7)
     cdef Node* leaf = child_at(group, found.slot & 127)
     cdef Record* record = record_in(found.entry)
-    cdef uint32_t at
+    cdef uint32_t pos
     if leaf.size == FORK or table.reader != NULL:
         table.remove(key_ptr(record), key_size(record), found.slot, hash_of(key_ptr(record), key_size(record)))
         return 0
     path.nodes[0], path.nodes[1], path.nodes[2] = &table.root, group, leaf
     path.last = SLOT_DEPTH
-    at = home_bucket(found.entry, leaf.size)
-    while (<uint64_t*>leaf.ptr)[at] != found.entry:
-        at += 1
-        if at == leaf.size:
-            at = 0
-    table.remove_at(&path, at, False)
+    pos = home_bucket(found.entry, leaf.size)
+    while (<uint64_t*>leaf.ptr)[pos] != found.entry:
+        pos += 1
+        if pos == leaf.size:
+            pos = 0
+    table.remove_at(&path, pos, False)
     return 0
 
 
@@ -242,13 +242,13 @@ cdef int sample_records(Table table, Record** found, int count, bint expiring, o
 cdef int sample_leaf(Table table, Node* leaf, Record** found, int have, int count, bint expiring, bint around) noexcept:
     """Add records of a leaf to `found`, starting at a random bucket, until it has `count`. Return the new total."""
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
-    cdef uint32_t at = <uint32_t>(table.next_random() % leaf.size), step
+    cdef uint32_t pos = <uint32_t>(table.next_random() % leaf.size), step
     # A scan that wraps around visits a leaf twice, so skip duplicates.
     cdef int before = have if around else 0, known
     cdef Record* record
     for step in range(leaf.size):
-        if entries[at]:
-            record = record_in(entries[at])
+        if entries[pos]:
+            record = record_in(entries[pos])
             if not expiring or record.key_size & EXPIRES:
                 for known in range(before):
                     if found[known] == record:
@@ -259,7 +259,7 @@ cdef int sample_leaf(Table table, Node* leaf, Record** found, int have, int coun
                     have += 1
                     if have == count:
                         return have
-        at += 1
-        if at == leaf.size:
-            at = 0
+        pos += 1
+        if pos == leaf.size:
+            pos = 0
     return have

@@ -42,23 +42,23 @@ cdef class Expiry:
         cdef Table table = self.table
         cdef uint64_t* entries = <uint64_t*>leaf.ptr
         cdef Record* record
-        cdef uint32_t at = 0
+        cdef uint32_t pos = 0
         cdef int64_t deadline, due = NEVER
         cdef bint needed = False
-        while at < leaf.size:
-            if not entries[at]:
-                at += 1
+        while pos < leaf.size:
+            if not entries[pos]:
+                pos += 1
                 continue
-            record = record_in(entries[at])
-            if at + PREFETCH_DISTANCE < leaf.size and entries[at + PREFETCH_DISTANCE]:
-                prefetch(record_in(entries[at + PREFETCH_DISTANCE]))
-                prefetch(<char*>record_in(entries[at + PREFETCH_DISTANCE]) + 64)
+            record = record_in(entries[pos])
+            if pos + PREFETCH_DISTANCE < leaf.size and entries[pos + PREFETCH_DISTANCE]:
+                prefetch(record_in(entries[pos + PREFETCH_DISTANCE]))
+                prefetch(<char*>record_in(entries[pos + PREFETCH_DISTANCE]) + 64)
             self.seen += 1
             deadline = deadline_of(record)
             if not deadline or deadline > table.now:
                 if deadline:
                     due = min(due, deadline)
-                at += 1
+                pos += 1
                 continue
             if self.left <= 0:
                 due = leaf.due
@@ -68,7 +68,7 @@ cdef class Expiry:
             if table.reader != NULL:
                 needed = not (<Snapshot>table.reader).passed(slot, hash_of(key_ptr(record), key_size(record)))
             # Removal may shift another entry into this bucket, so do not advance.
-            remove_entry(entries, leaf.size, at)
+            remove_entry(entries, leaf.size, pos)
             leaf.count -= 1
             leaf.expiring -= 1
             self.removed += 1

@@ -91,31 +91,31 @@ cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, siz
     """Return a pointer to a key's entry in its leaf, or NULL if the key is absent."""
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
     cdef uint32_t places = leaf.size
-    cdef uint32_t at = home_bucket(hashed, places)
+    cdef uint32_t pos = home_bucket(hashed, places)
     cdef uint64_t entry
     cdef Record* record
     while True:
-        entry = entries[at]
+        entry = entries[pos]
         if not entry:
             return NULL
         if entry >> 48 == hashed >> 48:
             record = record_in(entry)
             if key_size(record) == size and memcmp(key_ptr(record), key, size) == 0:
-                return &entries[at]
-        at += 1
-        if at == places:
-            at = 0
+                return &entries[pos]
+        pos += 1
+        if pos == places:
+            pos = 0
 
 
 cdef inline uint64_t likely_entry(Node* leaf, uint64_t hashed) noexcept nogil:
     """Return the first entry whose hash bits match, without comparing keys, or 0."""
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
-    cdef uint32_t at = home_bucket(hashed, leaf.size)
-    while entries[at] and entries[at] >> 48 != hashed >> 48:
-        at += 1
-        if at == leaf.size:
-            at = 0
-    return entries[at]
+    cdef uint32_t pos = home_bucket(hashed, leaf.size)
+    while entries[pos] and entries[pos] >> 48 != hashed >> 48:
+        pos += 1
+        if pos == leaf.size:
+            pos = 0
+    return entries[pos]
 
 
 # A lookup has three dependent cache misses: the slot node, the bucket and the record. Each function below prefetches one of them
@@ -143,29 +143,29 @@ cdef inline void prefetch_record(Node* root, uint32_t slot, uint64_t hashed) noe
 
 
 cdef inline void add_entry(uint64_t* entries, uint32_t places, uint64_t entry) noexcept nogil:
-    cdef uint32_t at = home_bucket(entry, places)
-    while entries[at]:
-        at += 1
-        if at == places:
-            at = 0
-    entries[at] = entry
+    cdef uint32_t pos = home_bucket(entry, places)
+    while entries[pos]:
+        pos += 1
+        if pos == places:
+            pos = 0
+    entries[pos] = entry
 
 
-cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t at) noexcept nogil:
+cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t pos) noexcept nogil:
     """Remove an entry and shift displaced entries back into the gap."""
-    cdef uint32_t hole = at, home
+    cdef uint32_t hole = pos, home
     while True:
-        at += 1
-        if at == places:
-            at = 0
-        if not entries[at]:
+        pos += 1
+        if pos == places:
+            pos = 0
+        if not entries[pos]:
             break
-        home = home_bucket(entries[at], places)
+        home = home_bucket(entries[pos], places)
         # An entry stays if its home bucket is in the cyclic range (hole, entry].
-        if (hole < home <= at) if hole <= at else (hole < home or home <= at):
+        if (hole < home <= pos) if hole <= pos else (hole < home or home <= pos):
             continue
-        entries[hole] = entries[at]
-        hole = at
+        entries[hole] = entries[pos]
+        hole = pos
     entries[hole] = 0
 
 
@@ -173,12 +173,12 @@ cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
     """Rehash a leaf into a new number of buckets. Return False if out of memory."""
     cdef uint64_t* old = <uint64_t*>leaf.ptr
     cdef uint64_t* entries = <uint64_t*>calloc(places, sizeof(uint64_t))
-    cdef uint32_t at
+    cdef uint32_t i
     if entries == NULL:
         return False
-    for at in range(leaf.size):
-        if old[at]:
-            add_entry(entries, places, old[at])
+    for i in range(leaf.size):
+        if old[i]:
+            add_entry(entries, places, old[i])
     used[0] += allocation_size(places * sizeof(uint64_t))
     if old != NULL:
         used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
@@ -207,17 +207,17 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
     cdef Node parts
     cdef Node* part
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
-    cdef uint32_t at
+    cdef uint32_t i
     cdef int which
     cdef Record* record
     cdef uint64_t hashed
     cdef int64_t deadline
     if not fork(&parts, depth, used):
         return False
-    for at in range(leaf.size):
-        if not entries[at]:
+    for i in range(leaf.size):
+        if not entries[i]:
             continue
-        record = record_in(entries[at])
+        record = record_in(entries[i])
         hashed = hash_of(key_ptr(record), key_size(record))
         part = child_at(&parts, digit(0, hashed, depth))
         if not reserve_bucket(part, used):
@@ -226,7 +226,7 @@ cdef bint split(Node* leaf, int depth, Py_ssize_t* used) noexcept nogil:
             used[0] -= allocation_size(fanout(depth) * sizeof(Node))
             free(parts.ptr)
             return False
-        add_entry(<uint64_t*>part.ptr, part.size, entries[at])
+        add_entry(<uint64_t*>part.ptr, part.size, entries[i])
         part.count += 1
         deadline = deadline_of(record)
         if deadline:

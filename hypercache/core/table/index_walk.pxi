@@ -38,10 +38,10 @@ cdef void mark_slots(Node* root, bytearray flags, bytearray sifted):
 cdef Py_ssize_t NO_MINIMUM = -0x7FFFFFFFFFFFFFFF
 
 
-cdef void free_subtree(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssize_t least, list bulky):
+cdef void free_subtree(Node* node, int depth, int limit, Py_ssize_t* used, Py_ssize_t minimum, list lazy_free):
     """Free records and emptied nodes. Stop after `limit` records (negative: no limit) or when `used` falls below `minimum`."""
     cdef uint64_t* entries
-    cdef uint32_t at, before
+    cdef uint32_t i, before
     cdef int which
     if node.ptr == NULL:
         return
@@ -49,24 +49,24 @@ cdef void free_subtree(Node* node, int depth, int limit, Py_ssize_t* used, Py_ss
         for which in range(fanout(depth)):
             before = child_at(node, which).count
             if before or child_at(node, which).ptr != NULL:
-                free_subtree(child_at(node, which), depth + 1, limit, used, least, bulky)
+                free_subtree(child_at(node, which), depth + 1, limit, used, minimum, lazy_free)
                 before -= child_at(node, which).count
                 node.count -= before
                 if limit >= 0:
                     limit -= before
-                    if (limit <= 0 or used[0] < least) and node.count:
+                    if (limit <= 0 or used[0] < minimum) and node.count:
                         return
         used[0] -= allocation_size(fanout(depth) * sizeof(Node))
     else:
         entries = <uint64_t*>node.ptr
-        for at in range(node.size):
-            if entries[at]:
-                used[0] -= record_memory(record_in(entries[at]))
-                free_record(record_in(entries[at]), bulky)
-                entries[at] = 0
+        for i in range(node.size):
+            if entries[i]:
+                used[0] -= record_memory(record_in(entries[i]))
+                free_record(record_in(entries[i]), lazy_free)
+                entries[i] = 0
                 node.count -= 1
                 limit -= 1
-                if (not limit or used[0] < least) and node.count:
+                if (not limit or used[0] < minimum) and node.count:
                     return
         used[0] -= allocation_size(node.size * sizeof(uint64_t))
     free(node.ptr)

@@ -64,21 +64,21 @@ cdef bint restore_from(Table table, DetachedTree tree, uint32_t slot):
 cdef bint restore_below(Table table, DetachedTree tree, Node* node, int depth, uint32_t slot, Py_ssize_t* used):
     cdef uint64_t* entries
     cdef Record* record
-    cdef uint32_t at, gone
+    cdef uint32_t i, gone
     cdef uint64_t origin
     if node.size == FORK:
-        for at in range(<uint32_t>fanout(depth)):
-            gone = child_at(node, at).count
-            if not restore_below(table, tree, child_at(node, at), depth + 1, slot, used):
-                node.count -= gone - child_at(node, at).count
+        for i in range(<uint32_t>fanout(depth)):
+            gone = child_at(node, i).count
+            if not restore_below(table, tree, child_at(node, i), depth + 1, slot, used):
+                node.count -= gone - child_at(node, i).count
                 return False
-            node.count -= gone - child_at(node, at).count
+            node.count -= gone - child_at(node, i).count
         return True
     entries = <uint64_t*>node.ptr
-    for at in range(node.size):
-        if not entries[at]:
+    for i in range(node.size):
+        if not entries[i]:
             continue
-        record = record_in(entries[at])
+        record = record_in(entries[i])
         origin = origin_of(record, table.own)
         if record.clock > tree.floor_clock or (record.clock == tree.floor_clock and origin > tree.floor_origin):
             if not reinsert(table, record, slot, tree.readers != 0, used):
@@ -87,7 +87,7 @@ cdef bint restore_below(Table table, DetachedTree tree, Node* node, int depth, u
             used[0] -= record_memory(record)
             free_record(record, table.lazy_free)
         if not tree.readers:
-            entries[at] = 0
+            entries[i] = 0
             node.count -= 1
     return True
 
@@ -136,12 +136,12 @@ cdef void clear_snapshot_flags(Table table):
     """Clear, in one leaf, the `AFTER_SNAPSHOT` flags left by an aborted snapshot."""
     cdef Node* leaf = seek(&table.root, 0, &table.marks, table.marks.length, False)
     cdef uint64_t* entries
-    cdef uint32_t at
+    cdef uint32_t i
     if leaf == NULL:
         table.marked = False
         return
     entries = <uint64_t*>leaf.ptr
-    for at in range(leaf.size):
-        if entries[at]:
-            record_in(entries[at]).key_size &= ~<uint32_t>AFTER_SNAPSHOT
+    for i in range(leaf.size):
+        if entries[i]:
+            record_in(entries[i]).key_size &= ~<uint32_t>AFTER_SNAPSHOT
     table.marked = advance_cursor(&table.marks)

@@ -91,10 +91,10 @@ cdef size_t LOG_VALUE_MAX_BYTES = PERSIST_PART_BYTES
 cdef int64_t TTL_MAX_NS = 0x7FFFFFFFFFFFFFFF
 
 
-cdef inline int64_t crc32_of(const uint8_t* at, size_t size) except -1:
+cdef inline int64_t crc32_of(const uint8_t* ptr, size_t size) except -1:
     if size < LONG_FRAME_BYTES:
-        return hc_crc32(at, size)
-    checksum = crc32_of_long(PyMemoryView_FromMemory(<char*>at, size, PyBUF_READ))
+        return hc_crc32(ptr, size)
+    checksum = crc32_of_long(PyMemoryView_FromMemory(<char*>ptr, size, PyBUF_READ))
     hc_clear_vectors()
     return checksum
 
@@ -123,35 +123,35 @@ cdef inline uint64_t ttl_ns(int64_t deadline, uint64_t clock) noexcept nogil:
 cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
     """Append the frame of a record. Return False if Python must encode it."""
     cdef size_t key_bytes = key_size(record), value_bytes = value_size(record), size
-    cdef uint8_t* at
+    cdef uint8_t* ptr
     if record.value_size == OBJECT or value_bytes > LOG_VALUE_MAX_BYTES:
         return False
     size = RECORD_HEAD_BYTES + frames.store_size + key_bytes + value_bytes
-    at = <uint8_t*>reserve(&frames.out, FRAME_HEAD_BYTES + size)
-    hc_put32(at, MAGIC)
-    at[4] = RECORD_FRAME >> 8
-    at[5] = RECORD_FRAME & 255
-    hc_put32(at + 6, <uint32_t>size)
+    ptr = <uint8_t*>reserve(&frames.out, FRAME_HEAD_BYTES + size)
+    hc_put32(ptr, MAGIC)
+    ptr[4] = RECORD_FRAME >> 8
+    ptr[5] = RECORD_FRAME & 255
+    hc_put32(ptr + 6, <uint32_t>size)
     frames.out.size += FRAME_HEAD_BYTES + size
-    at += FRAME_HEAD_BYTES
-    at[0] = NUMBERED_STAMPED
-    hc_put32(at + 1, frames.count)
-    hc_put64(at + 5, record.clock)
-    hc_put64(at + 13, origin_of(record, own))
-    at[21] = SET_TYPED_RECORD if record.value_size & PACKED else SET_RECORD
-    at[22] = frames.store_size
-    hc_put32(at + 23, <uint32_t>key_bytes)
-    hc_put32(at + 27, <uint32_t>value_bytes)
-    hc_put64(at + 31, ttl_ns(deadline_of(record), record.clock))
-    memcpy(at + RECORD_HEAD_BYTES, frames.store, frames.store_size)
+    ptr += FRAME_HEAD_BYTES
+    ptr[0] = NUMBERED_STAMPED
+    hc_put32(ptr + 1, frames.count)
+    hc_put64(ptr + 5, record.clock)
+    hc_put64(ptr + 13, origin_of(record, own))
+    ptr[21] = SET_TYPED_RECORD if record.value_size & PACKED else SET_RECORD
+    ptr[22] = frames.store_size
+    hc_put32(ptr + 23, <uint32_t>key_bytes)
+    hc_put32(ptr + 27, <uint32_t>value_bytes)
+    hc_put64(ptr + 31, ttl_ns(deadline_of(record), record.clock))
+    memcpy(ptr + RECORD_HEAD_BYTES, frames.store, frames.store_size)
     # Key and value are contiguous.
-    memcpy(at + RECORD_HEAD_BYTES + frames.store_size, key_ptr(record), key_bytes + value_bytes)
-    hc_put32(at - 4, <uint32_t>crc32_of(at, size))
+    memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size, key_ptr(record), key_bytes + value_bytes)
+    hc_put32(ptr - 4, <uint32_t>crc32_of(ptr, size))
     frames.count += 1
     return True
 
 
-cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize_t most) except -1:
+cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize_t maximum) except -1:
     if PyBytes_GET_SIZE(store) > 255:
         raise OverflowError("the store name is too long")
     frames.out.ptr = NULL
@@ -159,7 +159,7 @@ cdef int begin_frames(FrameWriter* frames, bytes store, uint32_t count, Py_ssize
     frames.store = PyBytes_AS_STRING(store)
     frames.store_size = <uint8_t>PyBytes_GET_SIZE(store)
     frames.count = count
-    frames.maximum = most
+    frames.maximum = maximum
     return 0
 
 
@@ -167,7 +167,7 @@ cdef inline bint is_full(FrameWriter* frames) noexcept:
     return <Py_ssize_t>frames.out.size >= frames.maximum
 
 
-def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize_t most, int limit):
+def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize_t maximum, int limit):
     """Encode the next records of a snapshot.
 
     Args:
@@ -184,7 +184,7 @@ def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize
     cdef FrameWriter frames
     if type(copy) is not Snapshot:
         return b"", 0, copy.take(limit)
-    begin_frames(&frames, store, count, most)
+    begin_frames(&frames, store, count, maximum)
     try:
         rows = (<Snapshot>copy).read(limit, &frames)
         return PyBytes_FromStringAndSize(frames.out.ptr, frames.out.size), frames.count - count, rows
@@ -192,7 +192,7 @@ def frames_of_copy(copy not None, bytes store not None, uint32_t count, Py_ssize
         free(frames.out.ptr)
 
 
-def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t most, changes):
+def frames_of_keys(Table table not None, bytes store not None, uint32_t count, Py_ssize_t maximum, changes):
     """Encode the current records of changed keys.
 
     Args:
@@ -210,7 +210,7 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
     cdef bytes key
     cdef object change, last = None
     cdef bint whole = False
-    begin_frames(&frames, store, count, most)
+    begin_frames(&frames, store, count, maximum)
     try:
         left = None
         while not is_full(&frames):
@@ -232,7 +232,7 @@ def frames_of_keys(Table table not None, bytes store not None, uint32_t count, P
 
 # Reading
 
-def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durable):
+def whole_batches(bytes data not None, size_t pos, uint64_t base, uint64_t durable):
     """Scan consecutive complete and valid batches.
 
     Args:
@@ -246,13 +246,13 @@ def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durabl
     """
     cdef const uint8_t* start = <const uint8_t*>PyBytes_AS_STRING(data)
     cdef const uint8_t* frame
-    cdef size_t size = PyBytes_GET_SIZE(data), end = at, length
+    cdef size_t size = PyBytes_GET_SIZE(data), end = pos, length
     cdef uint32_t count = 0, kind
     cdef uint64_t says
-    while at <= size and size - at >= FRAME_HEAD_BYTES:
-        frame = start + at
+    while pos <= size and size - pos >= FRAME_HEAD_BYTES:
+        frame = start + pos
         length = hc_u32(frame + 6)
-        if hc_u32(frame) != MAGIC or length > size - at - FRAME_HEAD_BYTES:
+        if hc_u32(frame) != MAGIC or length > size - pos - FRAME_HEAD_BYTES:
             break
         kind = frame[4] << 8 | frame[5]
         if kind == RECORD_FRAME:
@@ -263,18 +263,18 @@ def whole_batches(bytes data not None, size_t at, uint64_t base, uint64_t durabl
             break
         if crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
             break
-        at += FRAME_HEAD_BYTES + length
+        pos += FRAME_HEAD_BYTES + length
         if kind == BATCH_END_FRAME:
             says = hc_u64(frame + FRAME_HEAD_BYTES)
             if not durable <= says <= base + end:
                 break
             durable = says
-            end = at
+            end = pos
             count = 0
     return end, durable
 
 
-def load_records(dict stores not None, bytes data not None, size_t at, size_t stop, int limit):
+def load_records(dict stores not None, bytes data not None, size_t pos, size_t stop, int limit):
     """Load records into their stores, skipping those that are not newer than the stored version.
 
     Args:
@@ -298,13 +298,13 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
     cdef int count = 0
     if stop > <size_t>PyBytes_GET_SIZE(data):
         raise ValueError("a batch extends past the end of the data")
-    while at < stop and stop - at >= FRAME_HEAD_BYTES and count < limit:
-        frame = start + at
+    while pos < stop and stop - pos >= FRAME_HEAD_BYTES and count < limit:
+        frame = start + pos
         length = hc_u32(frame + 6)
-        if length > stop - at - FRAME_HEAD_BYTES:
+        if length > stop - pos - FRAME_HEAD_BYTES:
             break
         if frame[5] == BATCH_END_FRAME & 255:
-            at += FRAME_HEAD_BYTES + length
+            pos += FRAME_HEAD_BYTES + length
             continue
         frame += FRAME_HEAD_BYTES
         if length < RECORD_HEAD_BYTES or frame[0] != NUMBERED_STAMPED:
@@ -331,8 +331,8 @@ def load_records(dict stores not None, bytes data not None, size_t at, size_t st
         if clock > clock_max or (clock == clock_max and origin > origin_max):
             clock_max, origin_max = clock, origin
         count += 1
-        at += FRAME_HEAD_BYTES + length
-    return at, count, stamp_from(clock_max, origin_max)
+        pos += FRAME_HEAD_BYTES + length
+    return pos, count, stamp_from(clock_max, origin_max)
 
 
 cdef RecordApplier applier_for(dict stores, const char* name, size_t size):

@@ -248,31 +248,31 @@ cdef inline object stamp_from(uint64_t clock, uint64_t origin):
     return (<object>clock << 64) | origin
 
 
-cdef void free_record(Record* record, list bulky):
+cdef void free_record(Record* record, list lazy_free):
     """Free a record and release its object. A large object with no other reference goes to `lazy_free` instead."""
     cdef ObjectRef held
     if record.value_size == OBJECT:
         held = object_ref_of(record)
-        if held.weight > LAZY_FREE_BYTES and bulky is not None and Py_REFCNT(held.value) == 1:
+        if held.weight > LAZY_FREE_BYTES and lazy_free is not None and Py_REFCNT(held.value) == 1:
             # Clients can overwrite strings faster than the steps free them.
-            if len(bulky) < LAZY_FREE_MAX_COUNT or type(<object>held.value) is not bytes:
-                bulky.append(<object>held.value)
+            if len(lazy_free) < LAZY_FREE_MAX_COUNT or type(<object>held.value) is not bytes:
+                lazy_free.append(<object>held.value)
         Py_XDECREF(held.value)
     hc_free(record)
 
 
-cdef int lazy_free_step(list bulky) except -1:
+cdef int lazy_free_step(list lazy_free) except -1:
     """Free part of the last object in a lazy-free list."""
     cdef PyObject* text
     cdef Py_ssize_t size
-    value = bulky.pop()
+    value = lazy_free.pop()
     if type(value) in _LARGE:
         if value.shed(LAZY_FREE_STEP_COUNT):
-            bulky.append(value)
+            lazy_free.append(value)
         return 0
     if type(value) is not bytes:
         if dwindles(value):
-            bulky.append(value)
+            lazy_free.append(value)
         return 0
     size = PyBytes_GET_SIZE(value) - LAZY_FREE_BYTES
     if size > 0:
@@ -280,6 +280,6 @@ cdef int lazy_free_step(list bulky) except -1:
         text = <PyObject*>value
         value = None
         text = hc_resize(text, size)
-        bulky.append(<object>text)
+        lazy_free.append(<object>text)
         Py_XDECREF(text)
     return 0

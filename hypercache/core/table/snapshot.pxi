@@ -60,7 +60,7 @@ cdef class Snapshot:
         cdef Node* root
         cdef Node* leaf
         cdef uint64_t* entries
-        cdef uint32_t at
+        cdef uint32_t i
         cdef Record* record
         cdef IndexCursor before
         cdef bint later
@@ -82,9 +82,9 @@ cdef class Snapshot:
             # The cursor was below this node, so the node was emptied and refilled: all its records are new.
             later = is_ancestor(&self.position, &before)
             entries = <uint64_t*>leaf.ptr
-            for at in range(leaf.size):
-                if entries[at]:
-                    record = record_in(entries[at])
+            for i in range(leaf.size):
+                if entries[i]:
+                    record = record_in(entries[i])
                     if later or record.key_size & AFTER_SNAPSHOT:
                         record.key_size &= ~<uint32_t>AFTER_SNAPSHOT
                     else:
@@ -140,21 +140,21 @@ cdef class Snapshot:
     cdef void save_slot(self, Node* node, int depth, uint32_t slot) noexcept:
         """Take ownership of the unread records of a slot that the table is dropping."""
         cdef uint64_t* entries = <uint64_t*>node.ptr
-        cdef uint32_t at, before
+        cdef uint32_t i, before
         cdef Record* record
         if node.ptr == NULL:
             return
         if node.size == FORK:
-            for at in range(<uint32_t>fanout(depth)):
-                before = child_at(node, at).count
-                self.save_slot(child_at(node, at), depth + 1, slot)
-                node.count -= before - child_at(node, at).count
+            for i in range(<uint32_t>fanout(depth)):
+                before = child_at(node, i).count
+                self.save_slot(child_at(node, i), depth + 1, slot)
+                node.count -= before - child_at(node, i).count
             return
-        for at in range(node.size):
-            if entries[at]:
-                record = record_in(entries[at])
+        for i in range(node.size):
+            if entries[i]:
+                record = record_in(entries[i])
                 if not record.key_size & AFTER_SNAPSHOT and not self.passed(slot, hash_of(key_ptr(record), key_size(record))):
-                    entries[at] = 0
+                    entries[i] = 0
                     node.count -= 1
                     self.table.account(-record_memory(record))
                     self.save(record)

@@ -711,9 +711,9 @@ cdef class Table:
             self.memory.used += size
 
     cdef inline Record* find(self, bytes key) noexcept:
-        cdef const char* at = PyBytes_AS_STRING(key)
+        cdef const char* ptr = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
-        return self.find_in(slot_of(at, size), hash_of(at, size), at, size)
+        return self.find_in(slot_of(ptr, size), hash_of(ptr, size), ptr, size)
 
     cdef inline Record* find_in(self, uint32_t slot, uint64_t hashed, const char* key, size_t size) noexcept:
         cdef Node* leaf
@@ -881,16 +881,16 @@ cdef class Table:
         )
         return True
 
-    cdef inline void remove_at(self, Path* path, uint32_t at, bint needed) noexcept:
+    cdef inline void remove_at(self, Path* path, uint32_t pos, bint needed) noexcept:
         """Remove the record in a bucket of the path's leaf.
 
         ``needed`` is true if the active snapshot has not read that leaf yet.
         """
         cdef Node* leaf = path.nodes[path.last]
-        cdef Record* record = record_in((<uint64_t*>leaf.ptr)[at])
+        cdef Record* record = record_in((<uint64_t*>leaf.ptr)[pos])
         cdef Py_ssize_t used = 0
         cdef int depth, had = 1 if record.key_size & EXPIRES else 0
-        remove_entry(<uint64_t*>leaf.ptr, leaf.size, at)
+        remove_entry(<uint64_t*>leaf.ptr, leaf.size, pos)
         self.changes += 1
         path.nodes[SLOT_DEPTH].version = self.changes
         for depth in range(path.last + 1):
@@ -1021,15 +1021,15 @@ cdef class Table:
         cdef size_t size = key_size(record)
         cdef uint64_t halves[2]
         cdef uint64_t digest
-        cdef int at
+        cdef int i
         if size > 256:
             text = <uint8_t*>malloc(size + 16)
             if text == NULL:
                 raise MemoryError
         halves[0] = record.clock
         halves[1] = origin_of(record, self.own)
-        for at in range(16):
-            text[at] = <uint8_t>(halves[at >> 3] >> (56 - 8 * (at & 7)))
+        for i in range(16):
+            text[i] = <uint8_t>(halves[i >> 3] >> (56 - 8 * (i & 7)))
         memcpy(text + 16, key_ptr(record), size)
         digest = hc_xxh64(text, size + 16)
         if text != short:

@@ -84,9 +84,9 @@ cdef bint may_outgrow(Request* request, Argument* a, Record* record) noexcept no
     """Return whether a command's additions may exceed the limits of the packed encoding."""
     cdef size_t size = 0 if record == NULL else value_size(record)
     cdef PackedReader value
-    cdef int at
-    for at in range(2, request.count):
-        size += packed_size(a[at].size) + SCORE_BYTES
+    cdef int i
+    for i in range(2, request.count):
+        size += packed_size(a[i].size) + SCORE_BYTES
     if size > COMPACT_MAX_BYTES - PACKED_HEAD_BYTES or <uint32_t>request.count > COMPACT_MAX_COUNT:
         return True
     return record != NULL and open_record(record, value_ptr(record)[0], &value) and value.count + <uint32_t>request.count > COMPACT_MAX_COUNT
@@ -170,59 +170,59 @@ cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:
     return count <= PACKED_AGAIN_MAX_COUNT and weight <= <int64_t>COMPACT_MAX_BYTES
 
 
-cdef bint pack_large(object value, char* room, Argument* text) except -1:
+cdef bint pack_large(object value, char* buffer, Argument* text) except -1:
     """Like `pack`, for a large collection that has become small."""
     cdef object kind = type(value)
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef PackedReader all
     cdef Dict* rows
     cdef Argument each, other
     cdef ListPosition element
     cdef ScorePosition spot
     cdef ScoreItem* scored
-    cdef uint32_t place
+    cdef uint32_t index
     cdef double score
     cdef int code
     if not is_small_again(len(value), collection_memory(value)):
         return False
-    begin_empty(&made, room)
+    begin_empty(&builder, buffer)
     if kind is LargeList:
         code = LIST_CODE
         element.chunk, element.offset = 0, 0
         if (<LargeList>value).chunks.used:
             element.offset = chunk_at(&(<LargeList>value).chunks, 0).begin
         while next_element(&(<LargeList>value).chunks, &element, &each):
-            if not splice(&made, made.size, 0, &each):
+            if not splice(&builder, builder.size, 0, &each):
                 return False
-            made.count += 1
+            builder.count += 1
     elif kind is LargeSortedSet:
         code = ZSET_CODE
         spot.block = spot.offset = 0
-        for place in range((<LargeSortedSet>value).entries.count):
+        for index in range((<LargeSortedSet>value).entries.count):
             scored = next_item(&(<LargeSortedSet>value).ranks, &spot)
             view_member(scored.row, &each)
             score = scored.score
-            if not splice(&made, made.size, 0, &each, &score):
+            if not splice(&builder, builder.size, 0, &each, &score):
                 return False
-            made.count += 2
+            builder.count += 2
     else:
         code = HASH_CODE if kind is LargeHash else SET_CODE
         rows = &(<LargeHash>value).entries if kind is LargeHash else &(<LargeSet>value).entries
-        for place in range(rows.count):
-            view_member(rows.ptr[place], &each)
-            if not splice(&made, made.size, 0, &each):
+        for index in range(rows.count):
+            view_member(rows.ptr[index], &each)
+            if not splice(&builder, builder.size, 0, &each):
                 return False
-            made.count += 1
+            builder.count += 1
             if code == HASH_CODE:
-                view_value(rows.ptr[place], &other)
-                if not splice(&made, made.size, 0, &other):
+                view_value(rows.ptr[index], &other)
+                if not splice(&builder, builder.size, 0, &other):
                     return False
-                made.count += 1
-        view(&made, &all)
+                builder.count += 1
+        view(&builder, &all)
         if code == SET_CODE and (<LargeSet>value).has_non_integers and not has_non_integer(&all):
             # A packed set cannot record that it once had non-integer members.
             return False
-    finish(&made, code, text)
+    finish(&builder, code, text)
     return True
 
 
@@ -230,7 +230,7 @@ cdef bint pack_large(object value, char* room, Argument* text) except -1:
 
 cdef int scan_dict(Request* request, Argument* a, Dict* rows, int op, OutputBuffer* out) except -1:
     """Run ``HSCAN|SSCAN|ZSCAN key cursor [MATCH pattern] [COUNT count]``, from last to first (`hypercache.values.members`)."""
-    cdef int64_t cursor = 0, count = 10, end, place
+    cdef int64_t cursor = 0, count = 10, end, index
     cdef int64_t matching
     cdef char[NUMBER_MAX_BYTES] digits
     cdef Argument text, pattern
@@ -244,15 +244,15 @@ cdef int scan_dict(Request* request, Argument* a, Dict* rows, int op, OutputBuff
     matching = end - cursor
     if pattern.ptr != NULL:
         matching = 0
-        for place in range(cursor, end):
-            row = rows.ptr[place]
+        for index in range(cursor, end):
+            row = rows.ptr[index]
             text.ptr, text.size = entry_member(row), row.size
             matching += is_match(&pattern, &text)
     add(out, b"*2\r\n", 4)
     add_bulk(out, digits, format_int64(cursor, digits))
     add_number(out, c"*", matching * (1 if op == SSCAN else 2))
-    for place in range(cursor, end):
-        row = rows.ptr[place]
+    for index in range(cursor, end):
+        row = rows.ptr[index]
         text.ptr, text.size = entry_member(row), row.size
         if pattern.ptr != NULL and not is_match(&pattern, &text):
             continue
@@ -284,11 +284,11 @@ cdef int reply_random_entries(Engine engine, Request* request, Argument* a, Dict
         return FALLBACK
     places = drawn(engine.core.server.rng, range(rows.count), wanted) if wanted else ()
     add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
-    for place in places:
+    for index in places:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
             out.size = start
             return FALLBACK
-        row = rows.ptr[<uint32_t>place]
+        row = rows.ptr[<uint32_t>index]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)
         add_bulk(out, entry_member(row), row.size)

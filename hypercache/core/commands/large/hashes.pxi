@@ -167,7 +167,7 @@ cdef bint drop_field(Dict* rows, Argument* field) noexcept nogil:
 
 
 cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHash value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at = 2
+    cdef int op = request.op, count = request.count, i = 2
     cdef Dict* rows = &value.entries
     cdef DictEntry* row
     cdef size_t start = out.size
@@ -189,13 +189,13 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
         return UNCHANGED
     if op == HMGET:
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
+        for i in range(2, count):
             if not checked and out.size - start > REPLY_UNCHECKED_BYTES:
                 checked = True
                 if has_repeats(a, 2, count):
                     out.size = start
                     return FALLBACK
-            row = dict_find(rows, &a[at])
+            row = dict_find(rows, &a[i])
             if row == NULL:
                 engine.reply_nil(out)
             else:
@@ -214,8 +214,8 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
     if op == HDEL:
         if count < 3 or (rows.count <= <uint32_t>count and not can_delete(engine)):
             return FALLBACK
-        for at in range(2, count):
-            answer += drop_field(rows, &a[at])
+        for i in range(2, count):
+            answer += drop_field(rows, &a[i])
         add_number(out, c":", answer)
         return CHANGED if answer else UNCHANGED
     if op in (HINCRBY, HINCRBYFLOAT):
@@ -225,9 +225,9 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
     if op == HSETNX and dict_find(rows, &a[2]) != NULL:
         add(out, b":0\r\n", 4)
         return UNCHANGED
-    while at < count:
-        answer += hash_set(rows, &a[at], &a[at + 1])
-        at += 2
+    while i < count:
+        answer += hash_set(rows, &a[i], &a[i + 1])
+        i += 2
     if op == HMSET:
         add(out, b"+OK\r\n", 5)
     else:
@@ -238,7 +238,7 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
 cdef int reply_fields(Engine engine, Request* request, Dict* rows, OutputBuffer* out) except -1:
     """Run HGETALL, HKEYS or HVALS."""
     cdef int op = request.op
-    cdef uint32_t place
+    cdef uint32_t index
     cdef Argument text
     if request.count != 2:
         return FALLBACK
@@ -246,11 +246,11 @@ cdef int reply_fields(Engine engine, Request* request, Dict* rows, OutputBuffer*
         add_number(out, c"%", rows.count)
     else:
         add_number(out, c"*", 2 * <int64_t>rows.count if op == HGETALL else rows.count)
-    for place in range(rows.count):
+    for index in range(rows.count):
         if op != HVALS:
-            add_bulk(out, entry_member(rows.ptr[place]), rows.ptr[place].size)
+            add_bulk(out, entry_member(rows.ptr[index]), rows.ptr[index].size)
         if op != HKEYS:
-            view_value(rows.ptr[place], &text)
+            view_value(rows.ptr[index], &text)
             add_bulk(out, text.ptr, text.size)
     return UNCHANGED
 

@@ -124,8 +124,8 @@ cdef enum:
     ITERATION_STEP_COUNT = 256
 
 
-cdef int replace_element(ChunkList* chunks, int64_t place, Argument* text) except -1:
-    cdef ListPosition element = element_at(chunks, place)
+cdef int replace_element(ChunkList* chunks, int64_t index, Argument* text) except -1:
+    cdef ListPosition element = element_at(chunks, index)
     cdef Argument old
     read_element(chunk_data(chunk_at(chunks, element.chunk)) + element.offset, &old)
     if not splice_element(chunks, element, element_bytes(old.size), text):
@@ -159,7 +159,7 @@ cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* text, bi
 cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) noexcept nogil:
     """Remove occurrences of an element as LREM does. Return the number removed."""
     cdef int64_t left = chunks.total, gone = 0
-    cdef uint32_t which = chunks.used - 1 if count < 0 else 0, at
+    cdef uint32_t which = chunks.used - 1 if count < 0 else 0, pos
     cdef ListPosition element
     cdef Argument text
     cdef Chunk* chunk
@@ -168,21 +168,21 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
         left = count if count > 0 else -count
     while left:
         chunk = chunk_at(chunks, which)
-        at = chunk.end if count < 0 else chunk.begin
-        while left and at != (chunk.begin if count < 0 else chunk.end):
+        pos = chunk.end if count < 0 else chunk.begin
+        while left and pos != (chunk.begin if count < 0 else chunk.end):
             if count < 0:
-                at -= <uint32_t>bytes_before(chunk_data(chunk) + at)
-            read_element(chunk_data(chunk) + at, &text)
+                pos -= <uint32_t>bytes_before(chunk_data(chunk) + pos)
+            read_element(chunk_data(chunk) + pos, &text)
             size = element_bytes(text.size)
             if is_same(&text, wanted):
-                element.chunk, element.offset = which, at
+                element.chunk, element.offset = which, pos
                 # Shrinking cannot fail.
                 splice_element(chunks, element, size, NULL)
                 chunk.count -= 1
                 left -= 1
                 gone += 1
             elif count >= 0:
-                at += <uint32_t>size
+                pos += <uint32_t>size
         if chunk.count:
             trim_chunk(chunks, which)
         else:
@@ -199,7 +199,7 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
 
 
 cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeList value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
+    cdef int op = request.op, count = request.count, i
     cdef ChunkList* chunks = &value.chunks
     cdef int64_t first = 0, last = 0, size = chunks.total
     cdef ListPosition element
@@ -210,8 +210,8 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
         if count < 3:
             return FALLBACK
-        for at in range(2, count):
-            if not push_element(chunks, &a[at], op in (LPUSH, LPUSHX)):
+        for i in range(2, count):
+            if not push_element(chunks, &a[i], op in (LPUSH, LPUSHX)):
                 raise MemoryError
         add_number(out, c":", chunks.total)
         return CHANGED
@@ -334,7 +334,7 @@ cdef list pop_command(Engine engine, Argument* key, int64_t count, bint left):
 cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target, bint from_left, bint to_left, OutputBuffer* out) except -1:
     """`move_element` if either list is large. Return False, with nothing changed, to fall back to Python."""
     cdef PackedReader packed
-    cdef PackedBuilder rest, made
+    cdef PackedBuilder rest, builder
     cdef Argument element
     cdef LargeList one = None, other = None
     cdef bytes text
@@ -373,15 +373,15 @@ cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target
                 return False
             other = value
         elif target.record == NULL:
-            begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
+            begin_empty(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
         elif open_record(target.record, LIST_CODE, &packed):
-            begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &packed)
+            begin_with(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &packed)
         else:
             return False
         view_bytes(text, &element)
         if other is None:
-            made.count += 1
-            if not splice(&made, 0 if to_left else made.size, 0, &element) or not fits(&made, LIST_CODE):
+            builder.count += 1
+            if not splice(&builder, 0 if to_left else builder.size, 0, &element) or not fits(&builder, LIST_CODE):
                 return False
         engine.count_lookup(target.record)
         if one is None:
@@ -392,7 +392,7 @@ cdef bint move_large_element(Engine engine, KeyLookup* source, KeyLookup* target
             drop_elements(&one.chunks, 1, from_left)
             commit_in_place(engine, source.key, source.slot, source.hashed, source.record, one, pop_command(engine, source.key, 1, from_left))
         if other is None:
-            store_packed(engine, target, &made, LIST_CODE)
+            store_packed(engine, target, &builder, LIST_CODE)
         else:
             if not push_element(&other.chunks, &element, to_left):
                 raise MemoryError

@@ -238,17 +238,17 @@ cdef bint combine_large(Engine engine, Request* request, Argument* a, KeyLookup*
     return True
 
 
-cdef int64_t keep_members(LargeSet result, LargeSet value, tuple others, bint wanted, int64_t most) except -1:
+cdef int64_t keep_members(LargeSet result, LargeSet value, tuple others, bint wanted, int64_t maximum) except -1:
     """Add to `result` the members that all `others` have or, if not ``wanted``, that none has.
 
     Stops at the given maximum (0: no limit) and returns their number. If `result` is None, they are only counted.
     """
     cdef Argument text
-    cdef uint32_t place
+    cdef uint32_t index
     cdef LargeSet other
     cdef int64_t kept = 0
-    for place in range(value.entries.count):
-        view_member(value.entries.ptr[place], &text)
+    for index in range(value.entries.count):
+        view_member(value.entries.ptr[index], &text)
         for other in others:
             if (dict_find(&other.entries, &text) != NULL) != wanted:
                 break
@@ -256,7 +256,7 @@ cdef int64_t keep_members(LargeSet result, LargeSet value, tuple others, bint wa
             kept += 1
             if result is not None:
                 put_in_set(result, &text)
-            if kept == most:
+            if kept == maximum:
                 break
     return kept
 
@@ -265,25 +265,25 @@ cdef bint move_large_member(Engine engine, KeyLookup* source, KeyLookup* target,
     """`move_member` for a large source. Return False to fall back to Python."""
     cdef object value = value_of(source.record), other = None
     cdef PackedReader packed
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef Argument found
     cdef bint is_new = True
     if type(value) is not LargeSet or engine.table.copies or (len(value) == 1 and not can_delete(engine)):
         return False
     if target.record == NULL:
-        begin_empty(&made, engine.core.scratch)
+        begin_empty(&builder, engine.core.scratch)
     elif target.record.value_size == OBJECT:
         other = value_of(target.record)
         if type(other) is not LargeSet:
             return False
     elif open_record(target.record, SET_CODE, &packed):
-        begin_with(&made, engine.core.scratch, &packed)
+        begin_with(&builder, engine.core.scratch, &packed)
         is_new = not find_string(&packed, member, 1, &found)
     else:
         return False
     if other is None and is_new:
-        made.count += 1
-        if not splice(&made, made.size, 0, member) or not fits(&made, SET_CODE):
+        builder.count += 1
+        if not splice(&builder, builder.size, 0, member) or not fits(&builder, SET_CODE):
             return False
     engine.count_lookup(source.record)
     if source.record != target.record:
@@ -296,7 +296,7 @@ cdef bint move_large_member(Engine engine, KeyLookup* source, KeyLookup* target,
     commit_in_place(engine, source.key, source.slot, source.hashed, source.record, value, by)
     if other is None:
         if is_new:
-            store_packed(engine, target, &made, SET_CODE)
+            store_packed(engine, target, &builder, SET_CODE)
     elif put_in_set(other, member):
         by = None if engine.table.dirty is None else [b"sadd", bytes_of(target.key), bytes_of(member)]
         commit_in_place(engine, target.key, target.slot, target.hashed, target.record, other, by)

@@ -241,15 +241,15 @@ cdef void drop_span(LargeSortedSet value, Span* span) noexcept nogil:
     """Remove a non-empty range of members."""
     cdef ScorePosition spot = position_of_rank(&value.ranks, span.begin)
     cdef Argument text
-    cdef int64_t place
-    for place in range(span.end - span.begin):
+    cdef int64_t index
+    for index in range(span.end - span.begin):
         view_member(next_item(&value.ranks, &spot).row, &text)
         dict_free_entry(&value.entries, dict_unlink(&value.entries, &text), DOUBLE_BYTES)
     score_index_remove_range(&value.ranks, span.begin, span.end)
 
 
 cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSortedSet value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at, found = 0
+    cdef int op = request.op, count = request.count, i, found = 0
     cdef Dict* rows = &value.entries
     cdef Member[MEMBERS_MAX_COUNT] members
     cdef DictEntry* row
@@ -268,8 +268,8 @@ cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSo
         return UNCHANGED
     if op == ZMSCORE:
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
-            row = dict_find(rows, &a[at])
+        for i in range(2, count):
+            row = dict_find(rows, &a[i])
             if row == NULL:
                 engine.reply_nil(out)
             else:
@@ -282,8 +282,8 @@ cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSo
         if count > 2 + <int>MEMBERS_MAX_COUNT:
             return FALLBACK
         # Treat the requested members as a small sorted set.
-        for at in range(2, count):
-            row = dict_find(rows, &a[at])
+        for i in range(2, count):
+            row = dict_find(rows, &a[i])
             if row != NULL:
                 view_member(row, &members[found].string)
                 members[found].score = entry_score(row)
@@ -302,7 +302,7 @@ cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSo
 
 
 cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSortedSet value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
+    cdef int op = request.op, count = request.count, i
     cdef int64_t answer = 0
     cdef double score = 0
     cdef DictEntry* row
@@ -329,8 +329,8 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
     if op == ZREM:
         if count < 3 or (value.entries.count <= <uint32_t>count and not can_delete(engine)):
             return FALLBACK
-        for at in range(2, count):
-            answer += drop_scored(value, &a[at])
+        for i in range(2, count):
+            answer += drop_scored(value, &a[i])
         add_number(out, c":", answer)
         return CHANGED if answer else UNCHANGED
     if op in (ZPOPMIN, ZPOPMAX):
@@ -356,7 +356,7 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
 
 cdef int add_large_members(Engine engine, Request* request, Argument* a, LargeSortedSet value, OutputBuffer* out) except -1:
     """Run ``ZADD``. All arguments are validated before anything changes."""
-    cdef int count = request.count, at
+    cdef int count = request.count, i
     cdef bint is_set = False
     cdef int64_t added = 0, updated = 0
     cdef double score = 0, before = 0
@@ -364,16 +364,16 @@ cdef int add_large_members(Engine engine, Request* request, Argument* a, LargeSo
     cdef DictEntry* row
     if not parse_zadd(request, a, &adding):
         return FALLBACK
-    for at in range(adding.first_score, count, 2):
-        if not to_score(a[at].ptr, a[at].size, &score):
+    for i in range(adding.first_score, count, 2):
+        if not to_score(a[i].ptr, a[i].size, &score):
             return FALLBACK
-    for at in range(adding.first_score, count, 2):
-        to_score(a[at].ptr, a[at].size, &score)
-        row = dict_find(&value.entries, &a[at + 1])
+    for i in range(adding.first_score, count, 2):
+        to_score(a[i].ptr, a[i].size, &score)
+        row = dict_find(&value.entries, &a[i + 1])
         if row == NULL:
             is_set = not adding.old_only
             if is_set:
-                put_score(value, &a[at + 1], score)
+                put_score(value, &a[i + 1], score)
                 added += 1
             continue
         before = entry_score(row)
@@ -383,7 +383,7 @@ cdef int add_large_members(Engine engine, Request* request, Argument* a, LargeSo
                 return FALLBACK
         is_set = allows_update(&adding, score, before)
         if is_set and score != before:
-            put_score(value, &a[at + 1], score)
+            put_score(value, &a[i + 1], score)
             updated += 1
     reply_zadd(engine, &adding, score, is_set, added, updated, out)
     return CHANGED if added + updated else UNCHANGED
@@ -419,20 +419,20 @@ cdef list pop_scores(Engine engine, Argument* key, LargeSortedSet value, int64_t
 
 
 cdef bint pop_large_scored(
-    Engine engine, Argument* key, Source* source, int64_t most, bint highest, bint nested, OutputBuffer* out
+    Engine engine, Argument* key, Source* source, int64_t maximum, bint highest, bint nested, OutputBuffer* out
 ) except -1:
     """`pop_scored` (BZPOPMIN and similar) for a large sorted set. Return False to fall back to Python."""
     cdef object value = value_of(source.record)
     cdef list told
     if type(value) is not LargeSortedSet or engine.table.copies:
         return False
-    most = min(most, (<LargeSortedSet>value).ranks.total)
-    if most == (<LargeSortedSet>value).ranks.total and not can_delete(engine):
+    maximum = min(maximum, (<LargeSortedSet>value).ranks.total)
+    if maximum == (<LargeSortedSet>value).ranks.total and not can_delete(engine):
         return False
     add(out, b"*2\r\n" if nested else b"*3\r\n", 4)
     add_bulk(out, key.ptr, key.size)
     if nested:
-        add_number(out, c"*", most)
-    told = pop_scores(engine, key, value, most, highest, nested, out)
+        add_number(out, c"*", maximum)
+    told = pop_scores(engine, key, value, maximum, highest, nested, out)
     commit_in_place(engine, key, source.key.slot, source.key.hashed, source.record, value, told)
     return True

@@ -80,9 +80,9 @@ cdef int remove_key(Engine engine, Argument* key, uint32_t slot, uint64_t hashed
     return 0
 
 
-cdef inline bint fits(PackedBuilder* made, int code) noexcept nogil:
+cdef inline bint fits(PackedBuilder* builder, int code) noexcept nogil:
     """Return whether a value is within the count limit of the packed encoding."""
-    return made.count <= (COMPACT_MAX_COUNT if code <= SET_CODE else 2 * COMPACT_MAX_COUNT)
+    return builder.count <= (COMPACT_MAX_COUNT if code <= SET_CODE else 2 * COMPACT_MAX_COUNT)
 
 
 cdef inline bint find_string(PackedReader* value, Argument* wanted, int step, Argument* found) noexcept nogil:
@@ -162,44 +162,44 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     cdef int outcome
     cdef bint expires = False
     cdef PackedReader value
-    cdef PackedBuilder made
+    cdef PackedBuilder builder
     cdef Argument text
     cdef size_t replies = out.size
     if op in (LPUSH, RPUSH, ZADD, ZINCRBY, GEOADD) and has_blocked_client(engine, &a[1]):
         return False
     if record == NULL:
-        begin_empty(&made, engine.core.scratch)
+        begin_empty(&builder, engine.core.scratch)
     elif open_record(record, code, &value):
-        begin_with(&made, engine.core.scratch, &value)
+        begin_with(&builder, engine.core.scratch, &value)
         deadline = deadline_of(record)
     elif code == HASH_CODE and open_expiring(record, engine.table.now, &value):
         # A hash with field TTLs has a longer header, and deadlines after its fields.
-        begin_with(&made, engine.core.scratch + EXPIRING_HEAD_BYTES, &value)
+        begin_with(&builder, engine.core.scratch + EXPIRING_HEAD_BYTES, &value)
         deadline, expires = deadline_of(record), True
     else:
         return False
     if code == HASH_CODE:
-        outcome = change_hash(engine, request, a, &made, out)
+        outcome = change_hash(engine, request, a, &builder, out)
     elif op == SPOP:
-        outcome = pop_random_packed(engine, request, a, &value, &made, out)
+        outcome = pop_random_packed(engine, request, a, &value, &builder, out)
     elif code == SET_CODE:
-        outcome = change_set(request, a, &made, out)
+        outcome = change_set(request, a, &builder, out)
     elif code == LIST_CODE:
-        outcome = change_list(request, a, &made, out)
+        outcome = change_list(request, a, &builder, out)
     else:
-        outcome = change_zset(engine, request, a, &made, out)
-    if expires and outcome == CHANGED and made.count and not (fits(&made, code) and keep_deadlines(&made, &value, request, a, &text)):
+        outcome = change_zset(engine, request, a, &builder, out)
+    if expires and outcome == CHANGED and builder.count and not (fits(&builder, code) and keep_deadlines(&builder, &value, request, a, &text)):
         out.size = replies
         return False
-    if not outcome or not fits(&made, code) or (not made.count and outcome == CHANGED and not can_delete(engine)):
+    if not outcome or not fits(&builder, code) or (not builder.count and outcome == CHANGED and not can_delete(engine)):
         out.size = replies
         return engine.core.grows[op] and may_outgrow(request, a, record) and outgrow(engine, request, a, record, out)
     engine.count_lookup(record)
     if outcome == UNCHANGED:
         return True
-    if made.count:
+    if builder.count:
         if not expires:
-            finish(&made, code, &text)
+            finish(&builder, code, &text)
         elif text.ptr[0] == HASH_CODE:
             engine.store.unwatch_fields(bytes_of(&a[1]))
         engine.set(&a[1], &text, deadline, request.slot, request.hashed, PACKED)
@@ -208,6 +208,6 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     return True
 
 
-cdef inline size_t start_of(PackedBuilder* made, Argument* text) noexcept nogil:
+cdef inline size_t start_of(PackedBuilder* builder, Argument* text) noexcept nogil:
     """Return the offset of the encoded element that contains a string."""
-    return text.ptr - made.ptr - (packed_size(text.size) - text.size)
+    return text.ptr - builder.ptr - (packed_size(text.size) - text.size)

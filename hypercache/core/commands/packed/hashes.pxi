@@ -48,8 +48,8 @@ cdef bint read_hash(Engine engine, Request* request, Argument* a, PackedReader* 
     return True
 
 
-cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at = 2
+cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
+    cdef int op = request.op, count = request.count, i = 2
     cdef int64_t number = 0, by = 0, answer = 0
     cdef char[NUMBER_MAX_BYTES] digits
     cdef PackedReader value
@@ -57,7 +57,7 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
     if op == HINCRBY:
         if count != 4 or not to_int64(a[3].ptr, a[3].size, &by):
             return FALLBACK
-        view(made, &value)
+        view(builder, &value)
         if find_string(&value, &a[2], 2, &found):
             next_string(&value, &text)
             if not to_int64(text.ptr, text.size, &number):
@@ -65,37 +65,37 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
         if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
             return FALLBACK
         text.ptr, text.size = digits, format_int64(number + by, digits)
-        if put_field(made, &a[2], &text) < 0:
+        if put_field(builder, &a[2], &text) < 0:
             return FALLBACK
         add_number(out, c":", number + by)
         return CHANGED
     if op == HINCRBYFLOAT:
-        return add_to_field(engine, a, count, made, out)
+        return add_to_field(engine, a, count, builder, out)
     if op == HDEL:
         if count < 3:
             return FALLBACK
-        for at in range(2, count):
-            view(made, &value)
-            if find_string(&value, &a[at], 2, &found):
+        for i in range(2, count):
+            view(builder, &value)
+            if find_string(&value, &a[i], 2, &found):
                 next_string(&value, &text)
-                splice(made, start_of(made, &found), packed_size(found.size) + packed_size(text.size), NULL)
-                made.count -= 2
+                splice(builder, start_of(builder, &found), packed_size(found.size) + packed_size(text.size), NULL)
+                builder.count -= 2
                 answer += 1
         add_number(out, c":", answer)
         return CHANGED if answer else UNCHANGED
     if count < 4 or count & 1 or (op == HSETNX and count != 4):
         return FALLBACK
     if op == HSETNX:
-        view(made, &value)
+        view(builder, &value)
         if find_string(&value, &a[2], 2, &found):
             add(out, b":0\r\n", 4)
             return UNCHANGED
-    while at < count:
-        number = put_field(made, &a[at], &a[at + 1])
+    while i < count:
+        number = put_field(builder, &a[i], &a[i + 1])
         if number < 0:
             return FALLBACK
         answer += number
-        at += 2
+        i += 2
     if op == HMSET:
         add(out, b"+OK\r\n", 5)
     else:
@@ -103,26 +103,26 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
     return CHANGED
 
 
-cdef int put_field(PackedBuilder* made, Argument* field, Argument* text) noexcept nogil:
+cdef int put_field(PackedBuilder* builder, Argument* field, Argument* text) noexcept nogil:
     """Set a field. Return 1 if it is new, 0 if it existed, or -1 if it does not fit."""
     cdef PackedReader value
     cdef Argument found
-    view(made, &value)
+    view(builder, &value)
     if find_string(&value, field, 2, &found):
         next_string(&value, &found)
-        return 0 if splice(made, start_of(made, &found), packed_size(found.size), text) else -1
-    if not splice(made, made.size, 0, field) or not splice(made, made.size, 0, text):
+        return 0 if splice(builder, start_of(builder, &found), packed_size(found.size), text) else -1
+    if not splice(builder, builder.size, 0, field) or not splice(builder, builder.size, 0, text):
         return -1
-    made.count += 2
+    builder.count += 2
     return 1
 
 
-cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* made, OutputBuffer* out) except -1:
+cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* builder, OutputBuffer* out) except -1:
     """Run ``HINCRBYFLOAT key field number``."""
     cdef char[FLOAT_BUFFER_BYTES] sum
     cdef PackedReader value
     cdef Argument found, text
-    view(made, &value)
+    view(builder, &value)
     text.ptr, text.size = b"0", 1
     if find_string(&value, &a[2], 2, &found):
         next_string(&value, &text)
@@ -130,30 +130,30 @@ cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* made
         return FALLBACK
     text.size = add_float_strings(&text, &a[3], sum)
     text.ptr = sum
-    if not text.size or put_field(made, &a[2], &text) < 0:
+    if not text.size or put_field(builder, &a[2], &text) < 0:
         return FALLBACK
     add_bulk(out, text.ptr, text.size)
     return CHANGED
 
 
-cdef bint keep_deadlines(PackedBuilder* made, PackedReader* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
+cdef bint keep_deadlines(PackedBuilder* builder, PackedReader* before, Request* request, Argument* a, Argument* whole) noexcept nogil:
     """Finish a changed hash that had field TTLs. Return False if it has become too large.
 
     HSET clears the TTL of the fields that it sets. Existing fields keep their order, and new ones follow them.
     """
     cdef PackedReader left = before[0], fields
     cdef Argument field, known, text
-    cdef uint32_t count = made.count // 2
+    cdef uint32_t count = builder.count // 2
     cdef bint expires = False
     # Each deadline is a 9-byte integer, or a single 0 for none (`open_expiring`).
     cdef const uint8_t* next = before.end + (1 if before.count // 2 < 16 else 3)
     cdef const uint8_t* deadline
-    cdef uint8_t* to = <uint8_t*>made.ptr + made.size
-    cdef uint8_t* head = <uint8_t*>made.ptr - (3 if made.count < 16 else 5)
-    if made.size + count * SCORE_BYTES + EXPIRING_HEAD_BYTES > COMPACT_MAX_BYTES:
+    cdef uint8_t* to = <uint8_t*>builder.ptr + builder.size
+    cdef uint8_t* head = <uint8_t*>builder.ptr - (3 if builder.count < 16 else 5)
+    if builder.size + count * SCORE_BYTES + EXPIRING_HEAD_BYTES > COMPACT_MAX_BYTES:
         return False
     to += put_count(to, count)
-    view(made, &fields)
+    view(builder, &fields)
     while fields.count:
         next_string(&fields, &field)
         next_string(&fields, &text)
@@ -172,26 +172,26 @@ cdef bint keep_deadlines(PackedBuilder* made, PackedReader* before, Request* req
             to += 9
             expires = True
     if not expires:
-        finish(made, HASH_CODE, whole)
+        finish(builder, HASH_CODE, whole)
         return True
     head[0], head[1] = EXPIRING_CODE, ARRAY | 2
-    put_count(head + 2, made.count)
+    put_count(head + 2, builder.count)
     whole.ptr, whole.size = <const char*>head, to - head
     return True
 
 
 cdef inline bint is_among(Argument* a, int count, Argument* field) noexcept nogil:
     """Return whether a field is among the arguments of HSET."""
-    cdef int at = 2
-    while at < count and not is_same(&a[at], field):
-        at += 2
-    return at < count
+    cdef int i = 2
+    while i < count and not is_same(&a[i], field):
+        i += 2
+    return i < count
 
 
-cdef inline size_t put_count(uint8_t* at, uint32_t count) noexcept nogil:
+cdef inline size_t put_count(uint8_t* ptr, uint32_t count) noexcept nogil:
     """Write an array header and return its size."""
     if count < 16:
-        at[0] = <uint8_t>(ARRAY | count)
+        ptr[0] = <uint8_t>(ARRAY | count)
         return 1
-    at[0], at[1], at[2] = ARRAY_16, <uint8_t>(count >> 8), <uint8_t>count
+    ptr[0], ptr[1], ptr[2] = ARRAY_16, <uint8_t>(count >> 8), <uint8_t>count
     return 3

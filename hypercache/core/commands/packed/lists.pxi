@@ -2,7 +2,7 @@
 
 cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count
-    cdef int64_t first = 0, last = 0, size = value.count, place
+    cdef int64_t first = 0, last = 0, size = value.count, index
     cdef Argument text
     if op == LLEN:
         if count != 2:
@@ -14,7 +14,7 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
         if not -size <= first < size:
             engine.reply_nil(out)
             return True
-        for place in range((first + size if first < 0 else first) + 1):
+        for index in range((first + size if first < 0 else first) + 1):
             next_string(value, &text)
         add_bulk(out, text.ptr, text.size)
     elif op == LPOS:
@@ -29,31 +29,31 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
             return False
         bound(&first, &last, size)
         add_number(out, c"*", last - first)
-        for place in range(last):
+        for index in range(last):
             next_string(value, &text)
-            if place >= first:
+            if index >= first:
                 add_bulk(out, text.ptr, text.size)
     return True
 
 
-cdef int change_list(Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
-    cdef int64_t first = 0, last = 0, place
+cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
+    cdef int op = request.op, count = request.count, i
+    cdef int64_t first = 0, last = 0, index
     cdef PackedReader value
     cdef Argument text
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
         if count < 3:
             return FALLBACK
-        for at in range(2, count):
-            if not splice(made, 0 if op in (LPUSH, LPUSHX) else made.size, 0, &a[at]):
+        for i in range(2, count):
+            if not splice(builder, 0 if op in (LPUSH, LPUSHX) else builder.size, 0, &a[i]):
                 return FALLBACK
-            made.count += 1
-        add_number(out, c":", made.count)
+            builder.count += 1
+        add_number(out, c":", builder.count)
         return CHANGED
-    view(made, &value)
+    view(builder, &value)
     if op in (LPOP, RPOP):
         if count == 3 and to_int64(a[2].ptr, a[2].size, &first) and first >= 0:
-            pop_packed(made, first, op == LPOP, out)
+            pop_packed(builder, first, op == LPOP, out)
             return CHANGED if first else UNCHANGED
         if count != 2:
             return FALLBACK
@@ -61,26 +61,26 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* made, OutputB
         while op == RPOP and value.count:
             next_string(&value, &text)
         add_bulk(out, text.ptr, text.size)
-        splice(made, start_of(made, &text), packed_size(text.size), NULL)
-        made.count -= 1
+        splice(builder, start_of(builder, &text), packed_size(text.size), NULL)
+        builder.count -= 1
         return CHANGED
     if op == LINSERT:
-        return insert(a, count, made, &value, out)
+        return insert(a, count, builder, &value, out)
     if count != 4 or not to_int64(a[2].ptr, a[2].size, &first):
         return FALLBACK
     if op == LREM:
-        return drop(&a[3], first, made, &value, out)
+        return drop(&a[3], first, builder, &value, out)
     if op == LSET:
         if not -<int64_t>value.count <= first < <int64_t>value.count:
             return FALLBACK
-        for place in range((first + value.count if first < 0 else first) + 1):
+        for index in range((first + value.count if first < 0 else first) + 1):
             next_string(&value, &text)
-        if not splice(made, start_of(made, &text), packed_size(text.size), &a[3]):
+        if not splice(builder, start_of(builder, &text), packed_size(text.size), &a[3]):
             return FALLBACK
     else:
         if not to_int64(a[3].ptr, a[3].size, &last):
             return FALLBACK
-        trim(made, &value, first, last)
+        trim(builder, &value, first, last)
     add(out, b"+OK\r\n", 5)
     return CHANGED
 
@@ -123,42 +123,42 @@ cdef int drop(Argument* wanted, int64_t most, PackedBuilder* made, PackedReader*
     return CHANGED if gone else UNCHANGED
 
 
-cdef void trim(PackedBuilder* made, PackedReader* value, int64_t first, int64_t last) noexcept nogil:
+cdef void trim(PackedBuilder* builder, PackedReader* value, int64_t first, int64_t last) noexcept nogil:
     """Keep only the elements in a range."""
     cdef size_t begin = 0, end = 0
-    cdef int64_t place
+    cdef int64_t index
     cdef Argument text
     bound(&first, &last, value.count)
-    for place in range(last):
-        if place == first:
-            begin = <const char*>value.ptr - made.ptr
+    for index in range(last):
+        if index == first:
+            begin = <const char*>value.ptr - builder.ptr
         next_string(value, &text)
-    end = <const char*>value.ptr - made.ptr if last else 0
-    made.size = end - begin
-    made.count = <uint32_t>(last - first)
-    memmove(made.ptr, made.ptr + begin, made.size)
+    end = <const char*>value.ptr - builder.ptr if last else 0
+    builder.size = end - begin
+    builder.count = <uint32_t>(last - first)
+    memmove(builder.ptr, builder.ptr + begin, builder.size)
 
 
-cdef int pop_packed(PackedBuilder* made, int64_t wanted, bint left, OutputBuffer* out) except -1:
+cdef int pop_packed(PackedBuilder* builder, int64_t wanted, bint left, OutputBuffer* out) except -1:
     """Pop up to `wanted` elements from one end and reply with them, outermost first."""
     cdef Argument[MEMBERS_MAX_COUNT] elements
     cdef PackedReader value
-    cdef int count = 0, taken, at
-    view(made, &value)
+    cdef int count = 0, taken, i
+    view(builder, &value)
     while value.count:
         next_string(&value, &elements[count])
         count += 1
     taken = <int>min(<int64_t>count, wanted)
     add_number(out, c"*", taken)
-    for at in range(taken):
-        add_bulk(out, elements[at if left else count - 1 - at].ptr, elements[at if left else count - 1 - at].size)
+    for i in range(taken):
+        add_bulk(out, elements[i if left else count - 1 - i].ptr, elements[i if left else count - 1 - i].size)
     if taken == count:
-        made.size = 0
+        builder.size = 0
     elif not left:
-        made.size = start_of(made, &elements[count - taken])
+        builder.size = start_of(builder, &elements[count - taken])
     elif taken:
-        splice(made, 0, start_of(made, &elements[taken]), NULL)
-    made.count -= taken
+        splice(builder, 0, start_of(builder, &elements[taken]), NULL)
+    builder.count -= taken
     return 0
 
 
@@ -211,11 +211,11 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
     """Pop from the first non-empty list. If `wanted` is 0, pop one element and do not wrap it in an array."""
     cdef KeyLookup found
     cdef PackedReader value
-    cdef PackedBuilder made
-    cdef int at
+    cdef PackedBuilder builder
+    cdef int i
     cdef size_t head
-    for at in range(count):
-        if not lookup_key(engine, &keys[at], &found):
+    for i in range(count):
+        if not lookup_key(engine, &keys[i], &found):
             return False
         if found.record != NULL:
             break
@@ -232,23 +232,23 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
     if found.record.value_size == OBJECT:
         if not pop_large_first(engine, &found, wanted, left, out):
             return False
-        engine.table.misses += at
+        engine.table.misses += i
         engine.table.hits += 1
         return True
     if not open_record(found.record, LIST_CODE, &value) or (value.count <= max(wanted, 1) and not can_delete(engine)):
         return False
-    engine.table.misses += at
+    engine.table.misses += i
     engine.table.hits += 1
-    begin_with(&made, engine.core.scratch, &value)
+    begin_with(&builder, engine.core.scratch, &value)
     add(out, b"*2\r\n", 4)
-    add_bulk(out, keys[at].ptr, keys[at].size)
+    add_bulk(out, keys[i].ptr, keys[i].size)
     head = out.size
-    pop_packed(&made, max(wanted, 1), left, out)
+    pop_packed(&builder, max(wanted, 1), left, out)
     if not wanted:
         # Remove the array header.
         out.size -= 4
         memmove(out.ptr + head, out.ptr + head + 4, out.size - head)
-    store_packed(engine, &found, &made, LIST_CODE)
+    store_packed(engine, &found, &builder, LIST_CODE)
     return True
 
 
@@ -256,7 +256,7 @@ cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left,
     """Pop an element from one list and push it onto another list or the same one."""
     cdef KeyLookup source, target
     cdef PackedReader value, other
-    cdef PackedBuilder rest, made
+    cdef PackedBuilder rest, builder
     cdef Argument element
     cdef bint same
     if not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target) or has_blocked_client(engine, &a[2]):
@@ -278,20 +278,20 @@ cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left,
     splice(&rest, 0 if from_left else rest.size - packed_size(element.size), packed_size(element.size), NULL)
     rest.count -= 1
     if same:
-        made = rest
+        builder = rest
     elif target.record == NULL:
-        begin_empty(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
+        begin_empty(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES)
     elif open_record(target.record, LIST_CODE, &other):
-        begin_with(&made, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
+        begin_with(&builder, engine.core.scratch + 2 * COMPACT_BUFFER_BYTES, &other)
     else:
         return False
-    made.count += 1
-    if not splice(&made, 0 if to_left else made.size, 0, &element) or not fits(&made, LIST_CODE):
+    builder.count += 1
+    if not splice(&builder, 0 if to_left else builder.size, 0, &element) or not fits(&builder, LIST_CODE):
         return False
     add_bulk(out, element.ptr, element.size)
     engine.table.hits += 1
     if not same:
         engine.count_lookup(target.record)
         store_packed(engine, &source, &rest, LIST_CODE)
-    store_packed(engine, &target, &made, LIST_CODE)
+    store_packed(engine, &target, &builder, LIST_CODE)
     return True

@@ -42,25 +42,25 @@ cdef bint has_non_integer(PackedReader* value) noexcept nogil:
     return False
 
 
-cdef int change_set(Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
-    cdef int at
+cdef int change_set(Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
+    cdef int i
     cdef int64_t number, answer = 0
     cdef PackedReader value
     cdef Argument found
     if request.count < 3:
         return FALLBACK
-    for at in range(2, request.count):
-        view(made, &value)
-        if find_string(&value, &a[at], 1, &found) == (request.op == SADD):
+    for i in range(2, request.count):
+        view(builder, &value)
+        if find_string(&value, &a[i], 1, &found) == (request.op == SADD):
             continue
         if request.op == SADD:
-            if not splice(made, made.size, 0, &a[at]):
+            if not splice(builder, builder.size, 0, &a[i]):
                 return FALLBACK
-            made.count += 1
+            builder.count += 1
         else:
-            remove_from_set(made, &value, &found)
-            view(made, &value)
-            if not to_int64(a[at].ptr, a[at].size, &number) and made.count and not has_non_integer(&value):
+            remove_from_set(builder, &value, &found)
+            view(builder, &value)
+            if not to_int64(a[i].ptr, a[i].size, &number) and builder.count and not has_non_integer(&value):
                 # Only integers remain, and a packed set cannot record that it is not an intset.
                 return FALLBACK
         answer += 1
@@ -68,19 +68,19 @@ cdef int change_set(Request* request, Argument* a, PackedBuilder* made, OutputBu
     return CHANGED if answer else UNCHANGED
 
 
-cdef void remove_from_set(PackedBuilder* made, PackedReader* left, Argument* found) noexcept nogil:
+cdef void remove_from_set(PackedBuilder* builder, PackedReader* left, Argument* found) noexcept nogil:
     """Remove the member just read. The last member takes its position, as in `hypercache.values.members.Members`."""
-    cdef char[COMPACT_BUFFER_BYTES] room
+    cdef char[COMPACT_BUFFER_BYTES] buffer
     cdef Argument last
-    cdef size_t place = start_of(made, found)
+    cdef size_t index = start_of(builder, found)
     last.ptr = NULL
     while left.count:
         next_string(left, &last)
-    made.count -= 1
+    builder.count -= 1
     if last.ptr == NULL:
-        splice(made, place, packed_size(found.size), NULL)
+        splice(builder, index, packed_size(found.size), NULL)
         return
-    memcpy(room, last.ptr, last.size)
-    last.ptr = room
-    made.size -= packed_size(last.size)
-    splice(made, place, packed_size(found.size), &last)
+    memcpy(buffer, last.ptr, last.size)
+    last.ptr = buffer
+    builder.size -= packed_size(last.size)
+    splice(builder, index, packed_size(found.size), &last)

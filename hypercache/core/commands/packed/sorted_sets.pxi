@@ -95,15 +95,15 @@ cdef int load_members(PackedReader* value, Member* members) noexcept nogil:
 
 cdef int member_index(Member* members, int count, Argument* wanted) noexcept nogil:
     """Return a member's index, or -1 if it is absent."""
-    cdef int place
-    for place in range(count):
-        if is_same(&members[place].string, wanted):
-            return place
+    cdef int index
+    for index in range(count):
+        if is_same(&members[index].string, wanted):
+            return index
     return -1
 
 
 cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, size, at, place, matching = 0
+    cdef int op = request.op, count = request.count, size, i, index, matching = 0
     cdef int64_t wanted = 0
     cdef Argument pattern
     cdef Member[MEMBERS_MAX_COUNT] members
@@ -120,22 +120,22 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* 
         if count < 3:
             return False
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
-            place = member_index(members, size, &a[at])
-            if place < 0:
+        for i in range(2, count):
+            index = member_index(members, size, &a[i])
+            if index < 0:
                 engine.reply_nil(out)
             else:
-                reply_score(engine, members[place].score, out)
+                reply_score(engine, members[index].score, out)
     elif op in (ZSCORE, ZRANK, ZREVRANK):
         if count != 3:
             return False
-        place = member_index(members, size, &a[2])
-        if place < 0:
+        index = member_index(members, size, &a[2])
+        if index < 0:
             engine.reply_nil(out)
         elif op == ZSCORE:
-            reply_score(engine, members[place].score, out)
+            reply_score(engine, members[index].score, out)
         else:
-            add_number(out, c":", place if op == ZRANK else size - 1 - place)
+            add_number(out, c":", index if op == ZRANK else size - 1 - index)
     elif op == ZCOUNT:
         if count != 4 or not by_score(&a[2], &a[3], &ranked, &span):
             return False
@@ -149,21 +149,21 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* 
     elif op == ZSCAN:
         if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &wanted, &pattern):
             return False
-        for at in range(size):
-            matching += pattern.ptr == NULL or is_match(&pattern, &members[at].string)
+        for i in range(size):
+            matching += pattern.ptr == NULL or is_match(&pattern, &members[i].string)
         add(out, b"*2\r\n$1\r\n0\r\n", 11)
         add_number(out, c"*", 2 * matching)
-        for at in range(size):
-            if pattern.ptr == NULL or is_match(&pattern, &members[at].string):
-                add_bulk(out, members[at].string.ptr, members[at].string.size)
-                add_score(members[at].score, out)
+        for i in range(size):
+            if pattern.ptr == NULL or is_match(&pattern, &members[i].string):
+                add_bulk(out, members[i].string.ptr, members[i].string.size)
+                add_score(members[i].score, out)
     else:
         return reply_range(engine, request, a, &ranked, out)
     return True
 
 
-cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at, size
+cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
+    cdef int op = request.op, count = request.count, i, size
     cdef int64_t answer = 0
     cdef double score = 0, before = 0
     cdef PackedReader value
@@ -171,26 +171,26 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder
     cdef Ranked ranked
     cdef Span span
     if op == ZADD:
-        return add_members(engine, request, a, made, out)
+        return add_members(engine, request, a, builder, out)
     if op == GEOADD:
-        return run_geoadd(engine, request, a, made, out)
+        return run_geoadd(engine, request, a, builder, out)
     if op == ZREM:
         if count < 3:
             return FALLBACK
-        for at in range(2, count):
-            answer += remove_member(made, &a[at], &before)
+        for i in range(2, count):
+            answer += remove_member(builder, &a[i], &before)
         add_number(out, c":", answer)
         return CHANGED if answer else UNCHANGED
     if op == ZINCRBY:
         if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
             return FALLBACK
-        if remove_member(made, &a[3], &before):
+        if remove_member(builder, &a[3], &before):
             score += before
-        if not put_member(made, &a[3], score):
+        if not put_member(builder, &a[3], score):
             return FALLBACK
         reply_score(engine, score, out)
         return CHANGED
-    view(made, &value)
+    view(builder, &value)
     size = load_members(&value, members)
     ranked.members, ranked.count, ranked.order = members, size, NULL
     if op in (ZPOPMIN, ZPOPMAX):
@@ -215,16 +215,16 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder
         add_number(out, c":", span.end - span.begin)
     if span.begin == span.end:
         return UNCHANGED
-    cut_members(made, members, &span)
+    cut_members(builder, members, &span)
     return CHANGED
 
 
-cdef void cut_members(PackedBuilder* made, Member* members, Span* span) noexcept nogil:
+cdef void cut_members(PackedBuilder* builder, Member* members, Span* span) noexcept nogil:
     """Remove a non-empty range of members."""
     cdef Argument* last = &members[span.end - 1].string
-    cdef size_t begin = start_of(made, &members[span.begin].string)
-    splice(made, begin, last.ptr - made.ptr + last.size + SCORE_BYTES - begin, NULL)
-    made.count -= 2 * <uint32_t>(span.end - span.begin)
+    cdef size_t begin = start_of(builder, &members[span.begin].string)
+    splice(builder, begin, last.ptr - builder.ptr + last.size + SCORE_BYTES - begin, NULL)
+    builder.count -= 2 * <uint32_t>(span.end - span.begin)
 
 
 cdef struct ZaddOptions:
@@ -235,28 +235,28 @@ cdef struct ZaddOptions:
 
 cdef bint parse_zadd(Request* request, Argument* a, ZaddOptions* adding) noexcept nogil:
     """Parse the options of ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``. Return False to fall back to Python."""
-    cdef int count = request.count, at = 2
+    cdef int count = request.count, i = 2
     memset(adding, 0, sizeof(ZaddOptions))
-    while at < count:
-        if is_word(&a[at], b"NX", 2):
+    while i < count:
+        if is_word(&a[i], b"NX", 2):
             adding.new_only = True
-        elif is_word(&a[at], b"XX", 2):
+        elif is_word(&a[i], b"XX", 2):
             adding.old_only = True
-        elif is_word(&a[at], b"GT", 2):
+        elif is_word(&a[i], b"GT", 2):
             adding.greater = True
-        elif is_word(&a[at], b"LT", 2):
+        elif is_word(&a[i], b"LT", 2):
             adding.less = True
-        elif is_word(&a[at], b"CH", 2):
+        elif is_word(&a[i], b"CH", 2):
             adding.counts_changed = True
-        elif is_word(&a[at], b"INCR", 4):
+        elif is_word(&a[i], b"INCR", 4):
             adding.sums = True
         else:
             break
-        at += 1
-    adding.first_score = at
-    if at >= count or (count - at) & 1 or adding.new_only + adding.old_only > 1:
+        i += 1
+    adding.first_score = i
+    if i >= count or (count - i) & 1 or adding.new_only + adding.old_only > 1:
         return False
-    return adding.new_only + adding.greater + adding.less <= 1 and not (adding.sums and count - at > 2)
+    return adding.new_only + adding.greater + adding.less <= 1 and not (adding.sums and count - i > 2)
 
 
 cdef inline bint allows_update(ZaddOptions* adding, double score, double before) noexcept nogil:
@@ -264,19 +264,19 @@ cdef inline bint allows_update(ZaddOptions* adding, double score, double before)
     return not adding.new_only and not (adding.less and score >= before) and not (adding.greater and score <= before)
 
 
-cdef int add_members(Engine engine, Request* request, Argument* a, PackedBuilder* made, OutputBuffer* out) except -1:
+cdef int add_members(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     """Run ``ZADD``."""
-    cdef int count = request.count, at
+    cdef int count = request.count, i
     cdef bint there, is_set = False
     cdef int64_t added = 0, updated = 0
     cdef double score = 0, before = 0
     cdef ZaddOptions adding
     if not parse_zadd(request, a, &adding):
         return FALLBACK
-    for at in range(adding.first_score, count, 2):
-        if not to_score(a[at].ptr, a[at].size, &score):
+    for i in range(adding.first_score, count, 2):
+        if not to_score(a[i].ptr, a[i].size, &score):
             return FALLBACK
-        there = find_score(made, &a[at + 1], &before)
+        there = find_score(builder, &a[i + 1], &before)
         if adding.sums and there:
             score += before
             if score != score:
@@ -285,11 +285,11 @@ cdef int add_members(Engine engine, Request* request, Argument* a, PackedBuilder
         if not is_set or (there and score == before):
             continue
         if there:
-            remove_member(made, &a[at + 1], &before)
+            remove_member(builder, &a[i + 1], &before)
             updated += 1
         else:
             added += 1
-        if not put_member(made, &a[at + 1], score):
+        if not put_member(builder, &a[i + 1], score):
             return FALLBACK
     reply_zadd(engine, &adding, score, is_set, added, updated, out)
     return CHANGED if added + updated else UNCHANGED
@@ -307,11 +307,11 @@ cdef int reply_zadd(
     return 0
 
 
-cdef bint find_score(PackedBuilder* made, Argument* member, double* score) noexcept nogil:
+cdef bint find_score(PackedBuilder* builder, Argument* member, double* score) noexcept nogil:
     """Find a member's score. Return False if it is absent."""
     cdef PackedReader value
     cdef Argument found
-    view(made, &value)
+    view(builder, &value)
     while value.count:
         next_string(&value, &found)
         score[0] = next_score(&value)
@@ -320,38 +320,38 @@ cdef bint find_score(PackedBuilder* made, Argument* member, double* score) noexc
     return False
 
 
-cdef bint remove_member(PackedBuilder* made, Argument* member, double* score) noexcept nogil:
+cdef bint remove_member(PackedBuilder* builder, Argument* member, double* score) noexcept nogil:
     """Remove a member. Return False if it is absent."""
     cdef PackedReader value
     cdef Argument found
-    view(made, &value)
+    view(builder, &value)
     while value.count:
         next_string(&value, &found)
         score[0] = next_score(&value)
         if is_same(&found, member):
-            splice(made, start_of(made, &found), packed_size(found.size) + SCORE_BYTES, NULL)
-            made.count -= 2
+            splice(builder, start_of(builder, &found), packed_size(found.size) + SCORE_BYTES, NULL)
+            builder.count -= 2
             return True
     return False
 
 
-cdef bint put_member(PackedBuilder* made, Argument* member, double score) noexcept nogil:
+cdef bint put_member(PackedBuilder* builder, Argument* member, double score) noexcept nogil:
     """Insert a new member in order. Return False if it does not fit."""
     cdef PackedReader value
     cdef Argument found
     cdef double other
-    cdef size_t at = 0
-    if made.count >= 2 * COMPACT_MAX_COUNT:
+    cdef size_t pos = 0
+    if builder.count >= 2 * COMPACT_MAX_COUNT:
         return False
-    view(made, &value)
+    view(builder, &value)
     while value.count:
         next_string(&value, &found)
         other = next_score(&value)
         if other > score or (other == score and comes_before(member, &found)):
             break
-        at = <const char*>value.ptr - made.ptr
-    made.count += 2
-    return splice(made, at, 0, member, &score)
+        pos = <const char*>value.ptr - builder.ptr
+    builder.count += 2
+    return splice(builder, pos, 0, member, &score)
 
 
 cdef inline bint comes_before(Argument* a, Argument* b) noexcept nogil:
