@@ -43,9 +43,10 @@ DIFFERENCES = {
     "client|tracking": "works for [keys on any node](../guide/clients.md#client-side-caching)",
     "cluster|addslots": "is refused, because slots are assigned automatically",
     "config|rewrite": "is refused; a node never edits its configuration file",
-    "eval": "has `cjson`, `cmsgpack`, `struct` and `bit`. A long script blocks the data commands of its own node only",
+    "eval": "runs on LuaJIT; see [Lua scripts](../guide/scripting.md)",
     "flushall": "empties the `async` stores, or the selected `quorum` or `raft` store. ASYNC and SYNC both return immediately",
     "geosearch": "and GEORADIUS may order equally distant results differently from Redis when COUNT is given",
+    "hexpire": "and the other field expiry commands follow Redis 8.8, so options may come before or after the fields",
     "hlen": "never counts expired fields; Redis counts them until it removes them",
     "hrandfield": "with a negative count returns at most 2^24 fields; SRANDMEMBER and ZRANDMEMBER have the same limit",
     "latency|latest": "reports command and expiry events",
@@ -61,6 +62,10 @@ DIFFERENCES = {
     "slowlog|get": "lists the commands that this node ran",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
     "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async), on all nodes",
+    "watch": (
+        "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys (about 120,000). "
+        "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"
+    ),
 }
 
 MISSING = {
