@@ -63,7 +63,7 @@ DIFFERENCES = {
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
     "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async), on all nodes",
     "watch": (
-        "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys (about 120,000). "
+        "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "
         "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"
     ),
 }
