@@ -275,6 +275,12 @@ class Replica:
             self.dirty[key] = 0
         return True
 
+    def add_tombstone(self, key: bytes, stamp: int) -> None:
+        """Record a deletion that has already happened on this node. A WATCH that began since then stays valid."""
+        self._tombstones.bury(slot_of(key), key, stamp)
+        if self.received is not None:
+            self.received[key] = 0
+
     def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int, *, relay: bool = False) -> bool | None:
         """Apply a deadline change from another node.
 

@@ -36,6 +36,15 @@ def test_any_sequence_is_answered_as_redis_does(
         compare(ours, theirs, random.Random(seed), nodes, level)
 
 
+def test_watch_of_an_expired_key_aborts_nothing_in_a_quorum_store_of_one_node(start_node: Callable[..., NodeProcess]) -> None:
+    node = start_node("--resp", "0", "--listen", "0", "--admin", "off").wait_ready()
+    with closing(SocketClient(node.resp_port)) as client:
+        for command in ("hypercache.store create books level quorum", "select books"):
+            assert client.run(*command.split()) == b"+OK\r\n"
+        client.socket.sendall(b"set k v pxat 5\r\nwatch k\r\nmulti\r\nexec\r\n")
+        assert [client.reply() for _ in range(4)] == [b"+OK\r\n"] * 3 + [b"*0\r\n"]
+
+
 def compare(ours: SocketClient, theirs: SocketClient, rng: random.Random, nodes: int, level: str) -> None:
     wait_until(lambda: b"cluster_size:%d" % nodes in ours.run("cluster", "info"), what="a share of the slots for each")
     theirs.run("flushall")

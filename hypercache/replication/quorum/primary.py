@@ -305,7 +305,7 @@ class QuorumPrimary:
             if not stamp:
                 # The key is gone without a tombstone. Create one, so that the deletion can be replicated.
                 stamp = store.next_stamp()
-                store.apply_delete(key, stamp)
+                store.add_tombstone(key, stamp)
             if epoch.serves:
                 self._write(slot, key, stamp, epoch)
             self._enqueue(slot, key, epoch)
