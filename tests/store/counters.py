@@ -1,4 +1,4 @@
-"""A type of values for the tests: numbers that count up to a bound."""
+"""Custom value type for tests: a counter with a maximum."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Counter(msgspec.Struct):
         return self.count
 
     def step(self) -> None:
-        """Count one more, unless the bound is reached."""
+        """Increment the counter unless it is at its maximum."""
         self.count = min(self.most, self.count + 1)
 
 

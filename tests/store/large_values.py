@@ -1,4 +1,4 @@
-"""Long values of every type, and small changes of them."""
+"""Large values of every type, and small changes to them."""
 
 from __future__ import annotations
 
@@ -12,4 +12,4 @@ CHANGES: dict[str, tuple[list[str], list[list[str]]]] = {
     "zset": (["zadd", "k", *NUMBERS], [["zadd", "k", "7", "new"], ["zincrby", "k", "2", "1"], ["zpopmin", "k"]]),
     "stream": (["xadd", "k", "1-1", *NUMBERS], [["xadd", "k", "*", "f", "new"], ["xgroup", "create", "k", "g", "0"]]),
 }
-"""By type: what makes a long value, and what changes it a little."""
+"""For each type: the command that creates a large value, and commands that make small changes to it."""

@@ -1,4 +1,4 @@
-"""Stores for the tests."""
+"""Store factories and helpers for tests."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def store_of(keyspace: Keyspace, index: int) -> Store:
 
 
 def bytes_of_slots() -> int:
-    """Return what a store takes for itself once its keys lie everywhere, in bytes."""
+    """Return a store's fixed overhead in bytes once its keys are spread over the slots."""
     store = make()
     keys = [b"%d" % number for number in range(5000)]
     for key in keys:
@@ -59,6 +59,6 @@ def never() -> bool:
 
 
 def after(calls: int) -> Callable[[], bool]:
-    """Return an ``out_of_time`` that says yes from that call on."""
+    """Return an ``out_of_time`` callback that returns True from call number ``calls`` on."""
     left = iter([False] * (calls - 1))
     return lambda: next(left, True)

@@ -1,4 +1,4 @@
-"""Eviction where the storage tier has the record: no deletion, the same on all replicas, and the record can come back."""
+"""Eviction of records backed by the storage tier: it is not a deletion, replicas agree, and the record can be reloaded."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class Tier:
-    """What the storage tier has acknowledged, as a store sees it."""
+    """Fake storage tier that tracks unacknowledged keys."""
 
     def __init__(self) -> None:
         self.solo = False
@@ -55,7 +55,7 @@ def drained(store: Store) -> list[bytes]:
     return dirty
 
 
-def test_an_eviction_is_told_under_the_stamp_behind_the_records_own(store: Store) -> None:
+def test_eviction_is_replicated_with_the_record_stamp_plus_one(store: Store) -> None:
     store.put(b"k", b"v")
     drained(store)
     stamp = stamp_of(store, b"k")
@@ -66,24 +66,24 @@ def test_an_eviction_is_told_under_the_stamp_behind_the_records_own(store: Store
     assert drained(store) == [b"k"]
 
 
-def test_however_little_memory_there_is_an_eviction_is_told_as_what_it_is(store: Store) -> None:
+def test_unreplicated_evictions_stay_marked_under_memory_pressure(store: Store) -> None:
     for number in range(6000):
         store.put(b"{slot}%d" % number, b"v")
     drained(store)
     while store.evict_one():
-        # What is remembered of evicted keys takes more and more of what the store has: the oldest of it goes.
+        # Eviction markers take a growing share of the store's memory, so the oldest are dropped.
         pass
     untold = drained(store)
     assert len(untold) > 5000
     assert all(store.is_evicted(key) for key in untold)
-    # Once it was told it may go.
+    # A marker may be dropped once it has been replicated.
     store.put(b"k", b"v")
     drained(store)
     assert store.evict_one()
     assert not all(store.is_evicted(key) for key in untold)
 
 
-def test_what_the_tier_has_not_acknowledged_or_not_heard_of_is_not_evicted(store: Store, tier: Tier) -> None:
+def test_unsent_or_unacknowledged_keys_are_not_evicted(store: Store, tier: Tier) -> None:
     keys = [b"%d" % number for number in range(40)]
     for key in keys:
         store.put(key, b"v")
@@ -97,7 +97,7 @@ def test_what_the_tier_has_not_acknowledged_or_not_heard_of_is_not_evicted(store
     assert store.evict_one()
 
 
-def test_few_keys_that_may_go_are_found_among_many_that_may_not(store: Store, tier: Tier) -> None:
+def test_few_evictable_keys_are_found_among_many_unacknowledged(store: Store, tier: Tier) -> None:
     for number in range(1000):
         store.put(b"%d" % number, b"v")
     drained(store)
@@ -108,7 +108,7 @@ def test_few_keys_that_may_go_are_found_among_many_that_may_not(store: Store, ti
     assert evicted == 150
 
 
-def test_a_key_that_commands_are_about_to_find_stays(store: Store) -> None:
+def test_pinned_key_is_not_evicted(store: Store) -> None:
     store.put(b"k", b"v")
     drained(store)
     store.pin([b"k", b"k", b"absent"])
@@ -118,7 +118,7 @@ def test_a_key_that_commands_are_about_to_find_stays(store: Store) -> None:
     assert store.evict_one()
 
 
-def test_a_node_without_others_remembers_nothing_of_what_it_evicts(store: Store, tier: Tier) -> None:
+def test_standalone_node_keeps_no_eviction_markers(store: Store, tier: Tier) -> None:
     tier.solo = True
     store.put(b"k", b"v")
     drained(store)
@@ -126,7 +126,7 @@ def test_a_node_without_others_remembers_nothing_of_what_it_evicts(store: Store,
     assert (store.tombstone(b"k"), drained(store)) == (0, [])
 
 
-def test_an_evicted_record_comes_back_and_an_older_one_does_not(store: Store) -> None:
+def test_evicted_record_is_reloaded_but_an_older_one_is_not(store: Store) -> None:
     store.put(b"k", b"v", NOW + 5000)
     drained(store)
     stamp = stamp_of(store, b"k")
@@ -142,7 +142,7 @@ def test_an_evicted_record_comes_back_and_an_older_one_does_not(store: Store) ->
     assert drained(store) == [b"k"]
     assert not store.is_evicted(b"k")
     assert not store.apply_reload(b"k", b"v", 0, stamp), "it is here"
-    # As often as may be.
+    # Eviction and reload can repeat.
     for _ in range(3):
         store.evict_one()
         drained(store)
@@ -151,7 +151,7 @@ def test_an_evicted_record_comes_back_and_an_older_one_does_not(store: Store) ->
     assert stamp_of(store, b"k") == stamp + 8
 
 
-def test_what_comes_from_the_tier_beats_no_record_deletion_or_floor(store: Store) -> None:
+def test_stale_reload_does_not_override_a_record_deletion_or_floor(store: Store) -> None:
     old = stamp_at(-5)
     store.put(b"written", b"new")
     store.put(b"deleted", b"new")
@@ -164,7 +164,7 @@ def test_what_comes_from_the_tier_beats_no_record_deletion_or_floor(store: Store
     assert not store.apply_reload(b"flushed", b"old", 0, old)
 
 
-def test_a_later_write_ends_an_eviction(store: Store) -> None:
+def test_later_write_clears_the_eviction_marker(store: Store) -> None:
     store.put(b"k", b"v")
     drained(store)
     old = stamp_of(store, b"k")
@@ -175,7 +175,7 @@ def test_a_later_write_ends_an_eviction(store: Store) -> None:
     assert not store.apply_reload(b"k", b"v", 0, old)
 
 
-def test_stamps_of_one_write_are_told_from_those_of_others() -> None:
+def test_is_same_write_matches_only_revisions_of_one_write() -> None:
     stamp = stamp_at(1, origin=1 << 63)
     assert is_same_write(stamp, stamp)
     assert is_same_write(stamp, stamp + 7)
@@ -185,7 +185,7 @@ def test_stamps_of_one_write_are_told_from_those_of_others() -> None:
     assert not is_same_write(stamp_at(1, origin=(1 << 64) - 1), stamp_at(2, origin=1))
 
 
-def test_near_their_bound_deletions_leave_no_floor_that_hides_what_the_tier_has() -> None:
+def test_tombstone_limit_sets_no_floor_that_blocks_reloads() -> None:
     store = make(replicating=True, tombstones_max=64)
     store.backing = Tier()
     for number in range(200):
@@ -198,7 +198,7 @@ def test_near_their_bound_deletions_leave_no_floor_that_hides_what_the_tier_has(
     assert store.apply_reload(b"{t}other", b"v", 0, stamp_at(-5))
 
 
-def test_evicted_keys_are_forgotten_with_their_tombstones_and_accounted_for() -> None:
+def test_eviction_markers_are_freed_with_their_tombstones() -> None:
     buried = Tombstones(100, 1000)
     keys = [b"%d" % number for number in range(300)]
     for stamp, key in enumerate(keys, 1):
@@ -226,7 +226,7 @@ ACTIONS = st.lists(
 
 
 class Cluster:
-    """Three holders of a slot, one of them its primary, and a storage tier that has every write; messages come in any order."""
+    """A primary, two replicas and a storage tier that has every write. Messages arrive in any order."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -265,7 +265,7 @@ class Cluster:
         elif action == "reload":
             assert self.read(key) == self.expected[key]
         elif action == "take over":
-            # All that was told has come by then.
+            # All sent changes arrive before a takeover.
             self.tell()
             self.deliver_all()
             self.primary = self.rng.randrange(3)
@@ -294,7 +294,7 @@ class Cluster:
             self.messages += [(to, joined(framed.payload)) for to in range(3) if to != self.primary]
 
     def deliver(self, message: tuple[int, bytes]) -> None:
-        # Perhaps not for the last time.
+        # The message may be delivered again.
         if self.rng.random() < 0.7:
             self.messages.remove(message)
         to, payload = message
@@ -321,7 +321,7 @@ class Cluster:
 
 @given(ACTIONS, st.integers(0, 1 << 30))
 @settings(max_examples=100, deadline=None)
-def test_replicas_agree_on_what_was_evicted_and_nothing_is_lost(actions: list[tuple[str, bytes]], seed: int) -> None:
+def test_replicas_agree_on_evictions_and_lose_no_data(actions: list[tuple[str, bytes]], seed: int) -> None:
     cluster = Cluster(random.Random(seed))
     for action, key in actions:
         cluster.act(action, key)

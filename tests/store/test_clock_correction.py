@@ -1,4 +1,4 @@
-"""Stamps that a store has given while its node's clock was ahead."""
+"""Correction of stamps issued while the node's clock was ahead."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEYS = [b"record", b"expires", b"deleted"]
 
 
 def wrong() -> Store:
-    """Return a store whose clock was an hour ahead, and is right by now; one key is from before that."""
+    """Return a store whose clock was an hour ahead and is now correct. One key predates the jump."""
     store = make(replicating=True)
     store.put(b"before", b"v")
     store.advance(NOW + HOUR_MS)
@@ -31,7 +31,7 @@ def stamps(store: Store) -> dict[bytes, int]:
     return {b"record": stamp_of(store, b"record"), b"expires": stamp_of(store, b"expires"), b"deleted": store.tombstone(b"deleted")}
 
 
-def test_a_primary_writes_what_it_has_anew_later_than_all_that_others_may_have() -> None:
+def test_primary_restamps_its_records_above_all_received_stamps() -> None:
     store = wrong()
     store.apply_put(b"other", b"v", 0, theirs := stamp_at(5))
     before = stamp_of(store, b"before")
@@ -46,7 +46,7 @@ def test_a_primary_writes_what_it_has_anew_later_than_all_that_others_may_have()
 
 
 @pytest.mark.parametrize("anew", [True, False])
-def test_what_is_anothers_gives_way_to_all_that_its_primary_has_and_keeps_its_order(anew: bool) -> None:
+def test_replica_records_keep_their_order_and_lose_to_the_primary(anew: bool) -> None:
     store = wrong()
     store.owned = bytes(SLOTS) if anew else None
     before = stamps(store)
@@ -57,14 +57,14 @@ def test_what_is_anothers_gives_way_to_all_that_its_primary_has_and_keeps_its_or
         assert store.apply_put(key, b"theirs", 0, stamp_at(-(10**9)))
 
 
-def test_digests_are_those_of_the_stamps_that_are_left() -> None:
+def test_digests_reflect_corrected_stamps() -> None:
     store = wrong()
     before = store.slot_digest(slot_of(b"record"))
     store.correct(LIMIT, anew=True)
     assert store.slot_digest(slot_of(b"record")) != before
 
 
-def test_a_flush_under_the_wrong_clock_takes_nothing_that_comes_after_it() -> None:
+def test_flush_with_a_future_stamp_does_not_block_writes_after_correction() -> None:
     store = wrong()
     store.apply_flush(store.next_stamp())
     assert not store.apply_put(b"k", b"v", 0, stamp_at(1))

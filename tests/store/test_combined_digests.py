@@ -1,4 +1,4 @@
-"""One digest for several slots: remembered while nothing changes, and never beyond that."""
+"""Combined digest of several slots, cached until the store changes."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ CHANGES: dict[str, Callable[[Store], object]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_joint_digest_is_the_sum_of_those_of_its_slots_after_any_change(change: str) -> None:
+def test_joint_digest_is_the_sum_of_slot_digests_after_any_change(change: str) -> None:
     store = filled()
     before = store.joint_digest(SLOTS, 100)
     CHANGES[change](store)
     assert before != store.joint_digest(SLOTS, 100) == sum(map(store.slot_digest, SLOTS)) % (1 << 64)
 
 
-def test_no_slot_is_looked_at_again_while_nothing_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_joint_digest_is_cached_while_the_store_is_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
     before = store.joint_digest(SLOTS, 100)
     monkeypatch.delattr("hypercache.store.slot_ops.SlotOperations.slot_digest")

@@ -1,4 +1,4 @@
-"""The cuckoo filter: never a false no, and a yes that is wrong as rarely as it should be."""
+"""Cuckoo filter: no false negatives, and the expected false positive rate."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def keys(count: int, prefix: bytes = b"key") -> list[int]:
     return [hash_of(b"%b:%d" % (prefix, number)) for number in range(count)]
 
 
-def test_the_hash_is_xxh64_and_the_places_follow_from_it_in_every_node_alike() -> None:
+def test_hash_is_xxh64_and_determines_the_bucket() -> None:
     assert hash_of(b"key:1") == 0xBD499548DBD3414F
     table = CuckooTable(6)
     table.add(hash_of(b"key:1"))
@@ -30,7 +30,7 @@ def test_the_hash_is_xxh64_and_the_places_follow_from_it_in_every_node_alike() -
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.booleans(), COLLIDING), max_size=400), st.integers(0, 3))
-def test_what_was_added_and_not_removed_is_always_found(steps: list[tuple[bool, int]], levels: int) -> None:
+def test_no_false_negatives(steps: list[tuple[bool, int]], levels: int) -> None:
     tested = CuckooFilter()
     tested.levels += [CuckooTable(tested.levels[0].log2 + 1 + level) for level in range(levels)]
     held: Counter[int] = Counter()
@@ -47,7 +47,7 @@ def test_what_was_added_and_not_removed_is_always_found(steps: list[tuple[bool, 
 
 @settings(deadline=None, max_examples=50)
 @given(st.integers(0, 2**32), st.integers(1, 6000))
-def test_a_filter_grows_and_finds_all_that_was_put_in_before(seed: int, count: int) -> None:
+def test_filter_keeps_all_keys_when_it_grows(seed: int, count: int) -> None:
     rng = random.Random(seed)
     hashes = [rng.getrandbits(64) for _ in range(count)]
     tested = CuckooFilter()
@@ -59,7 +59,7 @@ def test_a_filter_grows_and_finds_all_that_was_put_in_before(seed: int, count: i
     assert [level.log2 for level in tested.levels] == list(range(6, 6 + len(tested.levels)))
 
 
-def test_removal_takes_the_largest_level_first_where_the_smaller_ones_cannot_tell_two_keys_apart() -> None:
+def test_removal_tries_the_largest_level_first() -> None:
     tested = CuckooFilter()
     other, mine = 7 << 48 | 5, 7 << 48 | 5 | 64
     tested.levels[0].add(other)
@@ -70,7 +70,7 @@ def test_removal_takes_the_largest_level_first_where_the_smaller_ones_cannot_tel
     assert tested.contains(other)
 
 
-def test_an_insertion_that_finds_no_room_leaves_all_as_it_was() -> None:
+def test_failed_insertion_leaves_the_table_unchanged() -> None:
     table = CuckooTable(6)
     table.touched = set()
     same = 9 << 48 | 3
@@ -96,7 +96,7 @@ def test_an_insertion_that_finds_no_room_leaves_all_as_it_was() -> None:
 
 
 @pytest.mark.parametrize("count", [1000, 30_000, 120_000])
-def test_false_positives_are_as_rare_as_the_theory_says(count: int) -> None:
+def test_false_positive_rate_matches_theory(count: int) -> None:
     tested = CuckooFilter(count)
     assert all(map(tested.add, keys(count)))
     assert len(tested.levels) == 1
@@ -114,7 +114,7 @@ def test_noting_a_key_again_adds_nothing() -> None:
     assert tested.count == 1
 
 
-def test_a_filter_at_its_bounds_says_that_it_cannot_take_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_add_fails_at_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cuckoo, "FILTER_TABLE_MAX_LOG2", 7)
     tested = CuckooFilter()
     outcomes = [tested.add(key) for key in keys(1000)]
@@ -123,11 +123,11 @@ def test_a_filter_at_its_bounds_says_that_it_cannot_take_more(monkeypatch: pytes
     assert not tested.missing([key for key, outcome in zip(keys(1000), outcomes, strict=True) if outcome])
 
 
-def test_a_table_is_as_large_as_what_it_must_hold_and_no_larger_than_any_may_be() -> None:
+def test_table_size_fits_the_capacity_up_to_the_limit() -> None:
     assert [log2_for(count) for count in (0, 240, 241, 1_000_000)] == [6, 6, 7, 19]
     assert log2_for(1 << 40) == FILTER_TABLE_MAX_LOG2
     assert FILTER_LEVELS_MAX_COUNT <= 255
 
 
-def test_it_takes_two_bytes_a_place() -> None:
+def test_filter_uses_two_bytes_per_entry() -> None:
     assert CuckooFilter(1_000_000).used_bytes == 4 << 20

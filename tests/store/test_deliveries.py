@@ -1,4 +1,4 @@
-"""What is pending in a stream's group stays in the order of its ids."""
+"""Pending entries list of a consumer group, ordered by entry ID."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import random
 from hypercache.values.streams import LAST, Deliveries, Pending
 
 
-def test_deliveries_are_found_in_order_whatever_came_and_went() -> None:
+def test_deliveries_stay_ordered_across_insertions_and_removals() -> None:
     rng = random.Random(5)
     deliveries = Deliveries()
     expected: dict[tuple[int, int], Pending] = {}
     for step in range(3000):
-        # For the most part they come in order; some come again later.
+        # Most entries arrive in order; some are redelivered later.
         entry = (step, 0) if rng.random() < 0.6 else (rng.randrange(step + 1), rng.randrange(2))
         if rng.random() < 0.55:
             deliveries.put(entry, Pending(b"", step, 1))
@@ -31,7 +31,7 @@ def test_deliveries_are_found_in_order_whatever_came_and_went() -> None:
     assert list(deliveries.within(LAST)) == []
 
 
-def test_ids_can_be_gone_through_while_they_are_taken() -> None:
+def test_ids_can_be_removed_during_iteration() -> None:
     deliveries = Deliveries()
     for number in range(100):
         deliveries.put((number, 0), Pending(b"", 0, 1))

@@ -1,4 +1,4 @@
-"""Which keys go when memory is full."""
+"""Eviction policies and memory limits."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize("policy", ["lru", "lfu", "random", "ttl", "volatile-lru", "volatile-lfu", "volatile-random"])
-def test_memory_stays_within_its_bound(policy: str) -> None:
+def test_memory_stays_within_maxmemory(policy: str) -> None:
     keyspace = make_keyspace(policy)
     store = store_of(keyspace, 0)
-    # Half a MiB of it goes to the lists of all slots.
+    # The per-slot lists take 0.5 MiB of this.
     keyspace.maxmemory = keyspace.used_bytes() + 3 * MIB
     for number in range(20_000):
         keyspace.advance(NOW + number // 100)
@@ -29,12 +29,12 @@ def test_memory_stays_within_its_bound(policy: str) -> None:
         store.put(b"%d" % number, bytes(100), NOW + 10**6 + number)
     assert keyspace.used_bytes() < keyspace.maxmemory * 1.02
     assert store.evicted > 1000
-    # No more goes than must: at most what one record and the growth of one table take.
+    # Eviction overshoots by at most one record plus the growth of one table.
     assert keyspace.used_bytes() > keyspace.maxmemory * 0.95
     assert len(store) > 2000
 
 
-def test_a_store_has_a_bound_of_its_own() -> None:
+def test_store_has_its_own_memory_limit() -> None:
     keyspace = make_keyspace("lru")
     bound, free = store_of(keyspace, 0), store_of(keyspace, 1)
     bound.maxmemory = bound.used_bytes() + MIB
@@ -48,7 +48,7 @@ def test_a_store_has_a_bound_of_its_own() -> None:
     assert len(free) == 10_000
 
 
-def test_the_fullest_store_gives_first() -> None:
+def test_largest_store_is_evicted_from_first() -> None:
     keyspace = make_keyspace("lru")
     small, large = store_of(keyspace, 0), store_of(keyspace, 1)
     for number in range(5000):
@@ -61,7 +61,7 @@ def test_the_fullest_store_gives_first() -> None:
     assert large.evicted > 50
 
 
-def test_without_a_policy_nothing_goes_and_there_is_no_room() -> None:
+def test_noeviction_policy_keeps_keys_and_rejects_writes() -> None:
     keyspace = make_keyspace()
     store = store_of(keyspace, 0)
     store.put(b"k", b"v")
@@ -71,7 +71,7 @@ def test_without_a_policy_nothing_goes_and_there_is_no_room() -> None:
     assert len(store) == 1
 
 
-def test_a_bound_that_is_lowered_evicts_little_by_little_while_writes_go_on_and_bring_in_no_more() -> None:
+def test_lowered_limit_evicts_incrementally_and_writes_do_not_grow_memory() -> None:
     keyspace = make_keyspace("lru")
     store = store_of(keyspace, 0)
     for number in range(20_000):
@@ -81,7 +81,7 @@ def test_a_bound_that_is_lowered_evicts_little_by_little_while_writes_go_on_and_
     assert keyspace.make_room(store)
     assert store.evicted == EVICTION_STEPS_PER_MS_COUNT
     least = keyspace.used_bytes()
-    # Within the same millisecond no write, however large, makes it grow.
+    # Within one millisecond, even large writes do not increase memory use.
     for number in range(100):
         store.put(b"large%d" % number, bytes(50_000))
         assert keyspace.make_room(store)
@@ -92,7 +92,7 @@ def test_a_bound_that_is_lowered_evicts_little_by_little_while_writes_go_on_and_
     assert store.evicted - before == EVICTION_STEPS_PER_MS_COUNT
 
 
-def test_what_is_over_a_bound_is_evicted_in_the_background_too() -> None:
+def test_background_work_evicts_down_to_the_limit() -> None:
     keyspace = make_keyspace("lru")
     store = store_of(keyspace, 0)
     for number in range(5000):
@@ -104,7 +104,7 @@ def test_what_is_over_a_bound_is_evicted_in_the_background_too() -> None:
     assert keyspace.used_bytes() <= keyspace.maxmemory
 
 
-def test_what_a_flush_left_goes_before_any_key_even_without_a_policy() -> None:
+def test_flushed_memory_is_reclaimed_first_even_with_noeviction() -> None:
     keyspace = make_keyspace()
     store = store_of(keyspace, 0)
     for number in range(20_000):
@@ -119,7 +119,7 @@ def test_what_a_flush_left_goes_before_any_key_even_without_a_policy() -> None:
     assert keyspace.used_bytes() <= keyspace.maxmemory + 1000
 
 
-def test_tombstones_give_way_before_writes_are_refused() -> None:
+def test_tombstones_are_dropped_before_writes_are_rejected() -> None:
     keyspace = make_keyspace()
     keyspace.start_journals(lambda store: None)
     store = store_of(keyspace, 0)
@@ -133,7 +133,7 @@ def test_tombstones_give_way_before_writes_are_refused() -> None:
     assert not store.tombstone(b"0")
 
 
-def test_keys_go_where_what_is_known_of_the_replicas_takes_the_share_of_the_tombstones() -> None:
+def test_keys_are_evicted_when_sync_state_uses_up_the_tombstone_share() -> None:
     keyspace = make_keyspace("lru")
     store = store_of(keyspace, 0)
     for slot in range(SLOTS):
@@ -147,7 +147,7 @@ def test_keys_go_where_what_is_known_of_the_replicas_takes_the_share_of_the_tomb
     assert keyspace.used_bytes() < keyspace.maxmemory * 1.02
 
 
-def test_an_expired_key_goes_before_a_live_one() -> None:
+def test_expired_keys_are_removed_before_live_keys() -> None:
     store = make("lru")
     for number in range(500):
         store.put(b"%d" % number, b"v", NOW + 5 if number % 2 else 0)
@@ -157,7 +157,7 @@ def test_an_expired_key_goes_before_a_live_one() -> None:
     assert store.expired > 85
 
 
-def test_an_eviction_is_a_deletion_that_the_other_replicas_hear_of() -> None:
+def test_eviction_is_replicated_as_a_deletion() -> None:
     store = make("lru", replicating=True)
     for number in range(10):
         store.put(b"%d" % number, b"v")
@@ -170,7 +170,7 @@ def test_an_eviction_is_a_deletion_that_the_other_replicas_hear_of() -> None:
     assert store.tombstone(gone) > max(stamps.values())
 
 
-def test_an_eviction_where_nobody_follows_leaves_nothing() -> None:
+def test_eviction_without_replicas_leaves_no_tombstone() -> None:
     alone, single = make("lru"), make("lru", replicating=True)
     single.alone = True
     for store in (alone, single):
@@ -178,12 +178,12 @@ def test_an_eviction_where_nobody_follows_leaves_nothing() -> None:
         assert store.evict_one()
         assert (len(store), store.tombstone(b"k"), store.tombstones) == (0, 0, 0)
         assert not store.evict_one()
-    # What keeps the store on this node's disk must hear of it all the same.
+    # Persistence still needs to log the eviction.
     assert single.dirty == {b"k": 0}
 
 
 def owned(*slots: int) -> bytearray:
-    """Return what says that this node is those slots' primary."""
+    """Return an ownership map that makes this node the primary of ``slots``."""
     marks = bytearray(SLOTS)
     for slot in slots:
         marks[slot] = 1
@@ -202,12 +202,12 @@ def test_only_the_primary_of_a_slot_evicts_from_it(policy: str) -> None:
         pass
     assert set(store.keys()) == set(keys) - mine
     assert store.victims(5) == []
-    # As soon as it is primary of more, more may go.
+    # Keys become evictable as soon as the node is their primary.
     store.owned = None
     assert store.evict_one()
 
 
-def test_a_runner_up_is_safe_once_another_node_is_its_primary() -> None:
+def test_pooled_candidate_is_not_evicted_after_its_primary_changes() -> None:
     store = make("lru", replicating=True)
     for number in range(100):
         store.put(b"%d" % number, b"v")
@@ -217,7 +217,7 @@ def test_a_runner_up_is_safe_once_another_node_is_its_primary() -> None:
     assert len(store) == 99
 
 
-def test_a_node_that_becomes_primary_in_place_evicts_soon_after() -> None:
+def test_in_place_ownership_change_soon_enables_eviction() -> None:
     store = make("lru", replicating=True)
     for number in range(100):
         store.put(b"%d" % number, b"v")
@@ -230,7 +230,7 @@ def test_a_node_that_becomes_primary_in_place_evicts_soon_after() -> None:
 
 
 @pytest.mark.parametrize("policy", ["lru", "ttl"])
-def test_for_want_of_room_elsewhere_only_keys_of_the_slots_go_that_are_held_there(policy: str) -> None:
+def test_evict_among_evicts_only_from_the_given_slots(policy: str) -> None:
     store = make(policy, replicating=True)
     keys = [b"%d" % number for number in range(300)]
     for key in keys:
@@ -245,7 +245,7 @@ def test_for_want_of_room_elsewhere_only_keys_of_the_slots_go_that_are_held_ther
     assert store.evict_among(b"\1" * SLOTS, 1) == 0
 
 
-def test_copies_take_of_a_nodes_own_records_until_these_are_a_quarter_and_leave_memory_for_more() -> None:
+def test_replica_writes_evict_primary_records_down_to_a_quarter() -> None:
     keyspace = make_keyspace("lru")
     keyspace.start_journals(lambda store: None)
     store = store_of(keyspace, 0)
@@ -265,13 +265,13 @@ def test_copies_take_of_a_nodes_own_records_until_these_are_a_quarter_and_leave_
         taken += 1
     held = sum(store.contains(key) for key in mine)
     assert taken * 0.25 < held < taken * 0.4
-    # Its own writes find room, and what they fill is not taken from them at once.
+    # Local writes still fit and are not evicted immediately.
     assert keyspace.make_room(store)
     store.put(b"{%b}new" % mine[0], b"v")
     assert store.contains(b"{%b}new" % mine[0])
 
 
-def test_keys_of_one_large_slot_go_as_often_as_their_share_of_the_store() -> None:
+def test_keys_of_a_large_slot_are_evicted_proportionally() -> None:
     store = make("random")
     for number in range(20_000):
         store.put(b"%d{t}" % number, b"v")
@@ -280,12 +280,12 @@ def test_keys_of_one_large_slot_go_as_often_as_their_share_of_the_store() -> Non
         store.put(key, b"v")
     for _ in range(5000):
         assert store.evict_one()
-    # A quarter of everything has gone.
+    # 25% of all keys were evicted.
     assert 100 < sum(map(store.contains, others)) < 190
 
 
 @pytest.mark.parametrize("policy", ["lru", "lfu"])
-def test_keys_in_use_outlive_others(policy: str) -> None:
+def test_hot_keys_survive_eviction(policy: str) -> None:
     store = make(policy)
     for number in range(2000):
         store.put(b"%d" % number, b"v")
@@ -300,7 +300,7 @@ def test_keys_in_use_outlive_others(policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", ["lru", "lfu"])
-def test_keys_in_use_outlive_others_when_the_clock_went_back(policy: str) -> None:
+def test_hot_keys_survive_eviction_after_a_backward_clock_step(policy: str) -> None:
     store = make(policy)
     for number in range(2000):
         store.put(b"%d" % number, b"v")
@@ -315,7 +315,7 @@ def test_keys_in_use_outlive_others_when_the_clock_went_back(policy: str) -> Non
 
 
 def hit_ratio(policy: str, samples: int = 5) -> float:
-    """Return the hits of a skewed stream of reads on a store a fifth as large as its keys."""
+    """Return the hit ratio of skewed reads on a store that fits 20% of the keys."""
     rng = random.Random(5)
     weights = list(itertools.accumulate(1 / (rank + 1) ** 0.9 for rank in range(10_000)))
     store = make(policy, samples=samples)
@@ -336,19 +336,19 @@ def test_lru_and_lfu_hit_more_often_than_random() -> None:
     assert hit_ratio("lfu") > chance + 0.02
 
 
-def test_a_larger_sample_chooses_no_worse() -> None:
+def test_larger_sample_improves_the_hit_ratio() -> None:
     assert hit_ratio("lru", 10) > hit_ratio("lru", 1) + 0.02
 
 
 @pytest.mark.parametrize("policy", [name for name in POLICIES if name == "ttl" or name.startswith("volatile")])
-def test_keys_without_a_deadline_never_go_under_policies_for_those_with_one(policy: str) -> None:
+def test_volatile_policies_never_evict_keys_without_a_ttl(policy: str) -> None:
     store = make(policy)
     for number in range(200):
         store.put(b"forever%d" % number, b"v")
     assert not store.evict_one()
     for number in range(200):
         store.put(b"%d" % number, b"v", NOW + 1000 + number)
-    # One that is a runner-up and then loses its deadline is safe.
+    # A pooled candidate that loses its TTL must not be evicted.
     for number in range(100):
         assert store.evict_one()
         store.set_deadline(b"%d" % number, 0)
@@ -358,7 +358,7 @@ def test_keys_without_a_deadline_never_go_under_policies_for_those_with_one(poli
     assert all(store.contains(b"forever%d" % number) for number in range(200))
 
 
-def test_the_ttl_policy_takes_those_that_expire_soonest() -> None:
+def test_ttl_policy_evicts_the_keys_that_expire_soonest() -> None:
     store = make("ttl")
     for number in range(500):
         store.put(b"%d" % number, b"v", NOW + 1000 + number)
@@ -372,8 +372,8 @@ def key_in_slot(slot: int) -> bytes:
     return next(key for key in map(b"%d".__mod__, itertools.count()) if slot_of(key) == slot)
 
 
-def test_random_eviction_spares_no_place_in_the_store() -> None:
-    # As far apart as each other: a key behind a long empty stretch is sampled more often, which is not what this is about.
+def test_random_eviction_is_uniform_across_slots() -> None:
+    # Space the keys evenly: a key after a long run of empty slots is sampled more often, which would skew the test.
     keys = [key_in_slot(slot) for slot in range(0, SLOTS, SLOTS // 128)]
     gone = dict.fromkeys(keys, 0)
     for seed in range(200):
@@ -388,7 +388,7 @@ def test_random_eviction_spares_no_place_in_the_store() -> None:
     assert max(gone.values()) < 140
 
 
-def test_a_sample_can_hold_any_key_of_a_large_shard() -> None:
+def test_sampling_reaches_every_key_of_a_large_shard() -> None:
     store = make("random")
     keys = [b"{t}%d" % number for number in range(50)]
     for key in keys:
@@ -400,7 +400,7 @@ def test_a_sample_can_hold_any_key_of_a_large_shard() -> None:
 
 
 class LongestKey:
-    """A policy from outside."""
+    """Custom eviction policy."""
 
     name = "longest-key"
     evicts = True
@@ -412,7 +412,7 @@ class LongestKey:
         return len(candidate.key)
 
 
-def test_a_policy_from_outside_chooses_by_its_own_score() -> None:
+def test_custom_policy_evicts_by_its_own_score() -> None:
     store = Store("s", origin=1, rng=random.Random(1), policy=LongestKey(), samples=64)
     store.advance(NOW)
     for number in range(60):
@@ -422,7 +422,7 @@ def test_a_policy_from_outside_chooses_by_its_own_score() -> None:
     assert sum(len(key) > 30 for key in list(store.keys())) == 0
 
 
-def test_a_policy_that_counts_uses_starts_with_what_is_there_and_stops_with_another() -> None:
+def test_frequency_tracking_starts_and_stops_with_the_lfu_policy() -> None:
     store = make()
     for number in range(10_000):
         store.put(b"%d" % number, b"v")
@@ -437,7 +437,7 @@ def test_a_policy_that_counts_uses_starts_with_what_is_there_and_stops_with_anot
     assert store.frequency(b"1") is None
 
 
-def test_frequency_falls_a_minute_at_a_time() -> None:
+def test_frequency_decays_by_one_per_minute() -> None:
     store = make("lfu")
     store.put(b"k", b"v")
     for _ in range(500):
@@ -449,7 +449,7 @@ def test_frequency_falls_a_minute_at_a_time() -> None:
     assert store.frequency(b"k") == 0
 
 
-def test_policies_have_our_names_and_those_of_redis() -> None:
+def test_policies_accept_native_and_redis_names() -> None:
     assert policy_named("noeviction", POLICIES) is POLICIES["none"]
     assert policy_named("allkeys-lru", POLICIES) is POLICIES["lru"]
     assert policy_named("allkeys-random", POLICIES) is POLICIES["random"]
@@ -460,7 +460,7 @@ def test_policies_have_our_names_and_those_of_redis() -> None:
         policy_named("best", POLICIES)
 
 
-def test_a_bound_that_no_record_fits_in_leaves_no_room_for_the_first() -> None:
+def test_limit_below_one_record_rejects_the_first_write() -> None:
     for policy in ("none", "lru"):
         keyspace = make_keyspace(policy)
         keyspace.maxmemory = 1

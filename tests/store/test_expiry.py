@@ -1,4 +1,4 @@
-"""Keys that expire: when they are looked at, and in the background."""
+"""Lazy and active key expiry."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypercache.core import COMPILED
 from tests.store.stores import NOW, after, make, make_keyspace, never, store_of
 
 
-def test_a_key_expires_at_its_deadline_when_it_is_looked_at() -> None:
+def test_key_expires_on_access_at_its_deadline() -> None:
     store = make()
     store.put(b"k", b"v", NOW + 100)
     store.advance(NOW + 99)
@@ -51,7 +51,7 @@ def test_replace_of_an_expired_key_makes_one_without_a_deadline() -> None:
     assert store.deadline(b"k") == 0
 
 
-def test_a_deadline_that_has_passed_deletes() -> None:
+def test_setting_a_past_deadline_deletes_the_key() -> None:
     store = make()
     store.put(b"k", b"v")
     assert store.set_deadline(b"k", NOW)
@@ -75,7 +75,7 @@ def test_active_expiry_finds_every_expired_key_in_bounded_steps() -> None:
     assert steps > 2
 
 
-def test_active_expiry_asks_for_the_time_within_a_large_shard_as_well() -> None:
+def test_active_expiry_checks_its_time_budget_within_a_large_shard() -> None:
     store = make()
     keys = [b"%d{t}" % number for number in range(600)]
     for key in keys:
@@ -87,7 +87,7 @@ def test_active_expiry_asks_for_the_time_within_a_large_shard_as_well() -> None:
     assert store.expired == len(keys)
 
 
-def test_active_expiry_looks_at_nothing_while_nothing_is_due() -> None:
+def test_active_expiry_does_no_work_while_nothing_is_due() -> None:
     store = make()
     for number in range(5000):
         store.put(b"%d" % number, b"v", NOW + 1000)
@@ -107,14 +107,14 @@ def test_active_expiry_looks_at_nothing_while_nothing_is_due() -> None:
 
 
 @pytest.mark.skipif(not COMPILED, reason="the table in Python knows at once which keys have expired")
-def test_active_expiry_stops_where_few_keys_have_expired_and_gets_to_all_in_turn() -> None:
+def test_active_expiry_stops_early_if_few_keys_expired_but_eventually_finds_all() -> None:
     store = make()
     for number in range(100_000):
-        # A thousand in a slot: of smaller ones, those with nothing due are not looked at at all.
+        # About 1,000 keys per slot: smaller slots are skipped entirely if nothing in them is due.
         store.put(b"%d{%d}" % (number, number % 97), b"v", NOW + (1 if number % 20 == 0 else 10**9))
     store.advance(NOW + 1)
     store.tend(never)
-    # One in twenty is not worth a whole round.
+    # 5% expired keys do not justify a full pass.
     assert 0 < store.expired < 1000
     rounds = 1
     while store.expired < 5000:
@@ -123,7 +123,7 @@ def test_active_expiry_stops_where_few_keys_have_expired_and_gets_to_all_in_turn
         assert rounds < 50
 
 
-def test_a_deadline_that_is_brought_forward_is_noticed() -> None:
+def test_active_expiry_notices_a_shortened_ttl() -> None:
     store = make()
     store.put(b"k", b"v", NOW + 1000)
     store.set_deadline(b"k", NOW + 10)
@@ -151,7 +151,7 @@ def test_no_store_starves_while_another_has_much_to_expire() -> None:
     assert not len(other)
 
 
-def test_the_average_time_to_live_is_that_of_the_keys_that_expire() -> None:
+def test_average_ttl_covers_only_keys_with_a_ttl() -> None:
     store = make()
     store.put(b"forever", b"v")
     assert store.average_ttl_ms() == 0

@@ -1,4 +1,4 @@
-"""Values parts of which expire: who removes them, and how others hear of it."""
+"""Hash field expiry and its replication."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAIRS = [(b"a", b"1"), (b"b", b"2"), (b"c", b"3")]
 
 
 def holding(owned: bytearray = PRIMARY, *, level: str = "async", lasts: bool = True) -> Store:
-    """Return a store with a hash two of whose fields expire, or all, and nothing noted."""
+    """Return a store with an empty journal and a hash with two expiring fields, plus a persistent one if ``lasts``."""
     store = make(replicating=True)
     store.owned, store.expires_alone = owned, level == "async"
     pairs = PAIRS if lasts else PAIRS[:2]
@@ -34,19 +34,19 @@ def seen(store: Store) -> dict[bytes, bytes] | None:
     return None if current is None else dict(current)
 
 
-def test_the_primary_removes_what_has_expired_and_tells_it_as_a_revision() -> None:
+def test_primary_replicates_field_expiry_as_a_revision() -> None:
     store = holding()
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
     assert seen(store) == {b"b": b"2", b"c": b"3"}
     assert store.dirty == {b"k": 0}
-    # A write that another node took meanwhile, under any later stamp, wins.
+    # A concurrent write on another node with any later stamp wins.
     assert stamp_of(store, b"k") == stamp + 1
     assert is_same_write(stamp, stamp + 1)
     assert store.apply_put(b"k", encoded(Hash(PAIRS)), 0, stamp + STAMP_STEP)
 
 
-def test_where_writes_alone_delete_parts_go_by_a_write_too() -> None:
+def test_quorum_store_expires_fields_with_a_write() -> None:
     store = holding(level="quorum")
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
@@ -58,7 +58,7 @@ def test_where_writes_alone_delete_parts_go_by_a_write_too() -> None:
 
 
 @pytest.mark.parametrize("level", ["async", "quorum"])
-def test_others_look_past_it_and_change_nothing(level: str) -> None:
+def test_replica_hides_expired_fields_without_removing_them(level: str) -> None:
     store = holding(REPLICA, level=level, lasts=False)
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
@@ -70,7 +70,7 @@ def test_others_look_past_it_and_change_nothing(level: str) -> None:
     assert (store.dirty, stamp_of(store, b"k"), len(store)) == ({}, stamp, 1)
 
 
-def test_a_key_goes_with_the_last_part_and_an_older_copy_does_not_come_back() -> None:
+def test_key_expires_with_its_last_field_and_is_not_resurrected() -> None:
     store = holding(lasts=False)
     record = store.record(b"k")
     assert record is not None
@@ -80,7 +80,7 @@ def test_a_key_goes_with_the_last_part_and_an_older_copy_does_not_come_back() ->
     assert not store.apply_put(b"k", record.value, 0, record.stamp)
 
 
-def test_the_deadline_of_the_key_stays_what_it_is() -> None:
+def test_field_expiry_keeps_the_key_deadline() -> None:
     store = make(ttl_ms=500)
     store.put(b"k", ExpiringHash(PAIRS, {b"a": NOW + 10}))
     store.set_deadline(b"k", 0)
@@ -90,7 +90,7 @@ def test_the_deadline_of_the_key_stays_what_it_is() -> None:
 
 
 @pytest.mark.parametrize("way", ["put", "taken", "loaded", "become"])
-def test_however_a_value_came_its_parts_expire(way: str) -> None:
+def test_fields_expire_however_the_value_was_stored(way: str) -> None:
     store, value = make(), ExpiringHash(PAIRS[:2], {b"a": NOW + 10, b"b": NOW + 10})
     if way == "put":
         store.put(b"k", value)
@@ -108,7 +108,7 @@ def test_however_a_value_came_its_parts_expire(way: str) -> None:
     assert len(store) == 0
 
 
-def test_a_frozen_copy_keeps_what_expires_meanwhile() -> None:
+def test_snapshot_keeps_fields_that_expire_later() -> None:
     store = make()
     fields = [(b"%d" % number, b"v") for number in range(500)]
     store.put(b"k", ExpiringHash(fields, dict.fromkeys([field for field, _ in fields[1:]], NOW + 10)))
@@ -118,7 +118,7 @@ def test_a_frozen_copy_keeps_what_expires_meanwhile() -> None:
     assert [len(value) for _, value, _ in frozen.records()] == [500]
 
 
-def test_what_is_known_of_keys_that_are_gone_does_not_grow() -> None:
+def test_expiry_index_does_not_grow_with_deleted_keys() -> None:
     store = make()
     for number in range(3000):
         store.put(b"%d" % number, ExpiringHash(PAIRS, {b"a": NOW + 10**9}))
@@ -132,7 +132,7 @@ def test_what_is_known_of_keys_that_are_gone_does_not_grow() -> None:
     assert store._due.count == 0
 
 
-def test_a_hash_knows_its_deadlines_however_many_there_are() -> None:
+def test_large_hash_tracks_its_field_deadlines() -> None:
     value = Hash((b"%d" % number, b"v") for number in range(1000))
     plain = value.size
     for number in range(999):

@@ -1,4 +1,4 @@
-"""A filter in pieces: a receiver has of it what the sender has, whatever happens meanwhile; hostile pieces do no harm."""
+"""Paged transfer of a cuckoo filter: consistency under concurrent changes, and rejection of malformed pages."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def watched(capacity: int = 0) -> CuckooFilter:
 
 
 def tell_all(source: CuckooFilter, received: ReceivedFilter) -> int:
-    """Send the whole; return how many bytes that took."""
+    """Send the full filter and return the number of bytes sent."""
     take_touched(source)
     cursor, size = Cursor(), 0
     while not cursor.is_at_end(source):
@@ -47,7 +47,7 @@ def hashes(count: int, seed: int = 1) -> list[int]:
 
 @settings(deadline=None, max_examples=60)
 @given(st.data())
-def test_a_filter_that_changes_while_it_is_told_is_never_wrong_about_what_is_in_it(data: st.DataObject) -> None:
+def test_filter_modified_during_transfer_has_no_false_negatives(data: st.DataObject) -> None:
     source = watched(data.draw(st.sampled_from([0, 3000, 20_000])))
     rng = random.Random(data.draw(st.integers(0, 2**32)))
     received, cursor, first = ReceivedFilter(), Cursor(), True
@@ -83,7 +83,7 @@ def test_a_filter_that_changes_while_it_is_told_is_never_wrong_about_what_is_in_
         assert received.version == VERSION
 
 
-def test_the_whole_is_compact_where_little_is_in_it() -> None:
+def test_sparse_filter_is_sent_compactly() -> None:
     source = watched(100_000)
     assert all(map(source.add, hashes(1000)))
     received = ReceivedFilter()
@@ -95,7 +95,7 @@ def test_the_whole_is_compact_where_little_is_in_it() -> None:
     assert tell_all(full, ReceivedFilter()) < 1.07 * full.used_bytes
 
 
-def test_after_the_whole_only_what_changed_is_told() -> None:
+def test_only_deltas_are_sent_after_the_full_transfer() -> None:
     source = watched(100_000)
     assert all(map(source.add, hashes(1000)))
     received = ReceivedFilter()
@@ -110,7 +110,7 @@ def test_after_the_whole_only_what_changed_is_told() -> None:
     assert received.version == VERSION + 1
 
 
-def test_many_changes_are_told_in_messages_of_bounded_size() -> None:
+def test_large_deltas_are_split_into_size_limited_messages() -> None:
     source = watched(200_000)
     received = ReceivedFilter()
     tell_all(source, received)
@@ -159,14 +159,14 @@ def head(flags: int = FIRST, level: int = 0, log2: int = 6, page: int = 0) -> by
         (255, head()),
     ],
 )
-def test_what_is_no_piece_of_a_filter_is_refused(kind: int, data: bytes) -> None:
+def test_malformed_page_or_delta_is_rejected(kind: int, data: bytes) -> None:
     received = ReceivedFilter()
     with pytest.raises(MalformedMessageError):
         received.take(kind, data)
     assert not received.complete
 
 
-def test_a_page_that_does_not_follow_and_a_bucket_beyond_the_table_are_refused() -> None:
+def test_out_of_order_page_and_out_of_range_bucket_are_rejected() -> None:
     source = watched(3 * 4 * FILTER_PAGE_BUCKETS_COUNT)
     first, other = Cursor(), Cursor()
     pages = [first.take(source, VERSION, first=True), first.take(source, VERSION)]
@@ -184,7 +184,7 @@ def test_a_page_that_does_not_follow_and_a_bucket_beyond_the_table_are_refused()
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 3), st.binary(max_size=120)), max_size=20), st.booleans())
-def test_random_bytes_raise_nothing_but_the_error(pieces: list[tuple[int, bytes]], prefixed: bool) -> None:
+def test_random_bytes_raise_only_malformed_message_error(pieces: list[tuple[int, bytes]], prefixed: bool) -> None:
     received = ReceivedFilter()
     for kind, data in pieces:
         try:

@@ -1,4 +1,4 @@
-"""When a value is fetched again."""
+"""Probabilistic early refresh of cached values."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ def test_a_stale_value_is_always_due(more: float, ttl: float, delta: float, beta
 
 
 @given(st.floats(0, 0.999), SECONDS, st.floats(0, 1, exclude_max=True))
-def test_without_beta_or_where_fetching_takes_no_time_a_fresh_value_is_never_due(share: float, delta: float, draw: float) -> None:
+def test_fresh_value_is_never_due_with_zero_beta_or_fetch_time(share: float, delta: float, draw: float) -> None:
     assert not is_refresh_due(100 * share, 100, delta, 0, draw)
     assert not is_refresh_due(100 * share, 100, 0, 1, draw)
 
 
-def test_a_value_that_is_fresh_for_ever_is_never_due() -> None:
+def test_value_without_a_ttl_is_never_due() -> None:
     assert not is_refresh_due(1e9, 0, 100, 1, 0.999999)
 
 
-def test_early_refreshes_come_as_often_as_the_formula_says() -> None:
+def test_early_refresh_rate_matches_the_formula() -> None:
     rng = random.Random(1)
     for left in (0.5, 1.0, 3.0):
         due = sum(is_refresh_due(10 - left, 10, 1, 1, rng.random()) for _ in range(20_000)) / 20_000

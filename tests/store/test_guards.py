@@ -1,4 +1,4 @@
-"""Several guards of one store's replies: they go when all let them go."""
+"""Combined reply barriers: a reply is sent only after every barrier releases it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Guard:
-    """Holds what it is told to; it lets go when the test says so."""
+    """Fake reply barrier that the test releases explicitly."""
 
     def __init__(self, *, holds: bool = True) -> None:
         self.holds = holds
@@ -34,13 +34,13 @@ def hold(guard: Any) -> list[str | None]:
     return outcome
 
 
-def test_none_is_none_and_one_is_itself() -> None:
+def test_zero_or_one_guard_needs_no_wrapper() -> None:
     guard = Guard()
     assert guarded_by([]) is None
     assert guarded_by([guard]) is guard
 
 
-def test_replies_go_when_the_last_lets_them_go_whatever_the_order() -> None:
+def test_replies_are_released_by_the_last_guard_in_any_order() -> None:
     for order in permutations(range(3)):
         guards = [Guard() for _ in range(3)]
         outcome = hold(guarded_by(guards))
@@ -51,7 +51,7 @@ def test_replies_go_when_the_last_lets_them_go_whatever_the_order() -> None:
         assert outcome == [None]
 
 
-def test_who_does_not_hold_is_not_waited_for_and_was_asked() -> None:
+def test_guard_that_does_not_hold_is_called_but_not_awaited() -> None:
     guards = [Guard(holds=False), Guard(), Guard(holds=False)]
     outcome = hold(guarded_by(guards))
     assert outcome == []
@@ -61,7 +61,7 @@ def test_who_does_not_hold_is_not_waited_for_and_was_asked() -> None:
     assert hold(guarded_by([Guard(holds=False), Guard(holds=False)])) == ["not held"]
 
 
-def test_the_first_fault_is_told_when_all_have_answered() -> None:
+def test_first_error_is_reported_after_all_guards_finish() -> None:
     guards = [Guard() for _ in range(3)]
     outcome = hold(guarded_by(guards))
     guards[0].open.pop()(None)
@@ -71,7 +71,7 @@ def test_the_first_fault_is_told_when_all_have_answered() -> None:
     assert outcome == ["MISCONF first"]
 
 
-def test_runs_that_are_held_at_the_same_time_do_not_mix() -> None:
+def test_concurrent_batches_are_released_independently() -> None:
     guards = [Guard(), Guard()]
     both = guarded_by(guards)
     first, second = hold(both), hold(both)
@@ -84,7 +84,7 @@ def test_runs_that_are_held_at_the_same_time_do_not_mix() -> None:
     assert first == ["fault"]
 
 
-def test_every_store_gets_the_guards_that_are_for_it() -> None:
+def test_each_store_gets_the_guards_that_apply_to_it() -> None:
     keyspace = make_keyspace()
     log, quorum = Guard(), Guard()
     keyspace.guard_stores(lambda store: log)

@@ -1,4 +1,4 @@
-"""A value that is no string changes in place, and no frozen copy of the store changes with it."""
+"""In-place updates of non-string values, with copy-on-write for snapshots."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def step(store: Store, key: bytes = b"k") -> Counter:
     return counter
 
 
-def test_without_a_copy_a_value_stays_the_same_object(store: Store) -> None:
+def test_value_is_updated_in_place_without_a_snapshot(store: Store) -> None:
     assert step(store) is step(store)
     assert store.get(b"k") == Counter(9, 2)
 
 
-def test_a_copy_stays_as_it_is_and_costs_one_copy_of_each_value(store: Store) -> None:
+def test_snapshot_is_unchanged_and_each_value_is_copied_once(store: Store) -> None:
     store.put(b"other", Counter(7))
     frozen = store.freeze()
     first = step(store)
@@ -41,7 +41,7 @@ def test_a_copy_stays_as_it_is_and_costs_one_copy_of_each_value(store: Store) ->
     assert store.get(b"k") == Counter(9, 2)
 
 
-def test_each_of_two_copies_has_its_own_moment(store: Store) -> None:
+def test_two_snapshots_keep_their_own_point_in_time(store: Store) -> None:
     first = store.freeze()
     step(store)
     second = store.freeze()
@@ -50,7 +50,7 @@ def test_each_of_two_copies_has_its_own_moment(store: Store) -> None:
     assert [value for _, value, _ in second.records()] == [Counter(9, 1)]
 
 
-def test_memory_counts_what_a_value_took_when_it_was_last_put(store: Store) -> None:
+def test_memory_accounting_uses_the_size_at_the_last_put(store: Store) -> None:
     before = store.used_bytes()
     step(store)
     store.put(b"more", Counter(1))
@@ -60,7 +60,7 @@ def test_memory_counts_what_a_value_took_when_it_was_last_put(store: Store) -> N
     assert store.used_bytes() == before
 
 
-def test_a_copy_goes_on_when_its_store_is_exchanged_for_another(store: Store) -> None:
+def test_snapshot_survives_a_store_swap(store: Store) -> None:
     other = Store("other", origin=1, rng=random.Random(1))
     other.put(b"k", Counter(5))
     digests = [each.slot_digest(slot_of(b"k")) for each in (store, other)]
@@ -72,7 +72,7 @@ def test_a_copy_goes_on_when_its_store_is_exchanged_for_another(store: Store) ->
     assert step(other) is first
     assert list(frozen.records()) == [(b"k", Counter(9, 0), 0)]
     del frozen
-    # Nothing is copied any more.
+    # Values are no longer copied.
     for each in (store, other):
         held = each.get(b"k")
         assert step(each) is held

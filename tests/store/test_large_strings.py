@@ -1,4 +1,4 @@
-"""Long strings change where they lie, and go little by little."""
+"""In-place updates and lazy freeing of large strings."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ MIB = 1 << 20
 
 
 def with_long_string() -> tuple[Store, int]:
-    """Return a store, and where its long string is."""
+    """Return a store and the address of its large string."""
     store = make(replicating=True)
     store.put(b"a", bytes(LONG), 0)
     return store, id(store.peek(b"a"))
 
 
 @pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
-def test_a_piece_is_written_without_copying_the_rest() -> None:
+def test_patch_does_not_copy_the_string() -> None:
     store, place = with_long_string()
     before = store.stamp
     for at, piece in ((5, b"abc"), (LONG - 2, b"wxyz")):
@@ -38,7 +38,7 @@ def test_a_piece_is_written_without_copying_the_rest() -> None:
 
 
 @pytest.mark.parametrize("holder", ["a client", "a copy of the store"])
-def test_what_somebody_else_has_does_not_change(holder: str) -> None:
+def test_patch_leaves_shared_references_unchanged(holder: str) -> None:
     store, _ = with_long_string()
     held = store.peek(b"a") if holder == "a client" else store.freeze()
     assert store.patch(b"a", 0, b"new", (b"SETRANGE",)) == LONG
@@ -48,7 +48,7 @@ def test_what_somebody_else_has_does_not_change(holder: str) -> None:
 
 @pytest.mark.parametrize("old", [None, b"", b"short", b"x" * LONG])
 @pytest.mark.parametrize("at", [0, 3, 40, 8 << 20])
-def test_a_piece_lies_where_it_belongs_whatever_was_there(old: bytes | None, at: int) -> None:
+def test_patch_writes_at_the_offset_for_any_old_value(old: bytes | None, at: int) -> None:
     store = make()
     if old is not None:
         store.put(b"a", old, 0)
@@ -59,7 +59,7 @@ def test_a_piece_lies_where_it_belongs_whatever_was_there(old: bytes | None, at:
     assert store.get(b"a") == value
 
 
-def test_a_hash_that_was_known_is_forgotten_when_the_string_changes() -> None:
+def test_patch_invalidates_the_cached_hash() -> None:
     store, _ = with_long_string()
     assert hash(store.peek(b"a")) == hash(bytes(LONG))
     store.patch(b"a", 0, b"new", (b"SETRANGE",))
@@ -68,7 +68,7 @@ def test_a_hash_that_was_known_is_forgotten_when_the_string_changes() -> None:
 
 @pytest.mark.skipif(not COMPILED, reason="in Python memory comes back at once")
 @pytest.mark.parametrize("how", ["deleted", "replaced", "flushed", "expired"])
-def test_a_very_long_string_is_freed_in_steps(how: str) -> None:
+def test_very_large_string_is_freed_incrementally(how: str) -> None:
     store = make()
     store.put(b"a", bytes(64 * MIB), store.now_ms + 5 if how == "expired" else 0)
     used = store.used_bytes()
@@ -102,7 +102,7 @@ def members(count: int) -> list[bytes]:
     ],
     ids=lambda value: type_of(value).name,
 )
-def test_a_value_of_many_members_dwindles(value: Set | List | Hash | SortedSet) -> None:
+def test_large_collection_is_freed_incrementally(value: Set | List | Hash | SortedSet) -> None:
     steps = 0
     while dwindles(value):
         steps += 1
@@ -112,7 +112,7 @@ def test_a_value_of_many_members_dwindles(value: Set | List | Hash | SortedSet) 
 
 
 @pytest.mark.skipif(not COMPILED, reason="in Python a flush takes all at once")
-def test_to_look_at_slots_brings_nothing_back_that_a_flush_left() -> None:
+def test_slot_queries_do_not_resurrect_flushed_keys() -> None:
     store = make()
     for number in range(5000):
         store.put(b"%d" % number, b"v")

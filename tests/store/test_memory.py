@@ -1,4 +1,4 @@
-"""What a store says that it takes of memory, and what it really takes."""
+"""Accuracy of a store's memory accounting."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ for number in range(300_000):
 
 
 def measured(body: str, count: int, policy: str = "none") -> tuple[float, float]:
-    """Return how much of what a process grew by was accounted, and by how much a key it grew, in bytes."""
+    """Return the accounted share of the process's RSS growth, and the growth per key in bytes."""
     script = MEASURE.format(root=str(Path(__file__).parents[2]), body=body, count=count, policy=policy)
     run = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     ratio, each = map(float, run.stdout.split())
@@ -63,10 +63,10 @@ def test_memory_is_accounted_within_ten_per_cent(count: int, key: int, value: in
 
 
 @accounted
-def test_a_million_keys_of_16_bytes_with_100_take_less_than_redis_takes() -> None:
+def test_a_million_small_keys_use_less_memory_than_redis() -> None:
     ratio, each = measured(FILL.format(count=1_000_000, key=16, value=100, deadline="0"), 1_000_000)
     assert 0.95 < ratio < 1.05
-    # redis-server 7 takes 190 bytes for each.
+    # redis-server 7 uses 190 bytes per key.
     assert each < 175
 
 
@@ -75,7 +75,7 @@ def test_tombstones_are_accounted_within_ten_per_cent() -> None:
     assert 0.9 < ratio < 1.1
 
 
-def test_what_is_deleted_is_no_longer_accounted() -> None:
+def test_deleted_keys_are_no_longer_accounted() -> None:
     store = make("lfu")
     empty = store.used_bytes()
     for number in range(1000):
@@ -87,7 +87,7 @@ def test_what_is_deleted_is_no_longer_accounted() -> None:
 
 
 @accounted
-def test_what_a_flush_took_is_accounted_until_it_is_freed() -> None:
+def test_flushed_memory_is_accounted_until_it_is_freed() -> None:
     store = make()
     empty = store.used_bytes()
     for number in range(5000):

@@ -1,4 +1,4 @@
-"""What keeps so many entries at most gives up the oldest at once, however many there are."""
+"""Size-limited containers drop their oldest entry in constant time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FEW, MANY = 1000, 50_000
 
 
 def amended(count: int) -> None:
-    """Remember so many changes, long before the last one more than there is room for."""
+    """Overfill an operation log with entries sized so that about ``count`` of them fit."""
     operation_log = OperationLog()
     command = [b"x" * (4_000_000 // min(count, 15_000) - 200)]
     for number in range(4 * MANY):
@@ -26,7 +26,7 @@ def amended(count: int) -> None:
 
 
 def awaited(count: int) -> None:
-    """Have so many keys ready at once for who waits for them."""
+    """Serve batches of ``count`` ready keys to blocked clients."""
     node = EngineClient()
     store = node.session.store
     waiting = WaitQueues(node.server, None)
@@ -44,6 +44,6 @@ def seconds(work: Callable[[int], None], count: int) -> float:
 
 @pytest.mark.trial
 @pytest.mark.parametrize("work", [amended, awaited])
-def test_the_oldest_of_many_costs_what_the_oldest_of_few_does(work: Callable[[int], None]) -> None:
-    # The better of two runs counts: a machine that others use can take the processor away.
+def test_dropping_the_oldest_entry_takes_constant_time(work: Callable[[int], None]) -> None:
+    # Use the better of two runs, because a shared machine adds noise.
     assert min(seconds(work, MANY) for _ in range(2)) < 3 * max(seconds(work, FEW) for _ in range(2))

@@ -1,4 +1,4 @@
-"""The commands that a store remembers of long values."""
+"""Operation log: recent commands on large values, kept for delta replication."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hypercache.store import Store
 from hypercache.store.operation_log import OperationLog
 
 
-def test_the_commands_between_two_stamps_come_in_their_order() -> None:
+def test_commands_between_two_stamps_are_returned_in_order() -> None:
     held = OperationLog()
     for stamp in range(1, 5):
         held.note(b"k", stamp, stamp + 1, (b"%d" % stamp,) if stamp != 3 else ())
@@ -26,7 +26,7 @@ def test_the_commands_between_two_stamps_come_in_their_order() -> None:
     assert held.since(b"k", 1, 8) is None, "between 5 and 7 something else was done"
 
 
-def test_what_is_remembered_is_bounded_and_the_oldest_goes_first() -> None:
+def test_log_is_limited_and_drops_the_oldest_first() -> None:
     held = OperationLog()
     for stamp in range(OPERATION_LOG_KEY_MAX_COUNT + 1):
         held.note(b"k", stamp, stamp + 1, (b"c",))
@@ -43,7 +43,7 @@ def test_what_is_remembered_is_bounded_and_the_oldest_goes_first() -> None:
     assert len(held) <= count
 
 
-def test_nothing_is_remembered_that_nobody_will_ask_for() -> None:
+def test_only_replicated_changes_to_existing_large_values_are_logged() -> None:
     store = Store("s", origin=1, rng=random.Random(1))
     value = bytes(AMENDED_VALUE_MIN_BYTES)
     store.put(b"k", value)

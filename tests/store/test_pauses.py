@@ -1,4 +1,4 @@
-"""No call stops the loop for long, whatever the number of keys: measured against writes in the same run, by this thread's time."""
+"""Event loop pauses with many keys, measured in thread CPU time relative to writes in the same run."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from hypercache.store import Store
 
-# So many take 15 to 20 ms on a machine of today, the longest pause that is allowed; `benchmarks peers` tells the times.
+# This many writes take 15 to 20 ms on current hardware, the longest pause allowed. `benchmarks peers` reports the times.
 PAUSE_MAX_WRITES = 10_000
 TEND_SECONDS = 0.005
 KEYS = 1_000_000
@@ -29,7 +29,7 @@ BATCH = 50
 
 
 class Stopwatch:
-    """The longest time that a call took, by what it did, and how long it may take."""
+    """Records the longest call of each operation and compares it with the pause limit."""
 
     def __init__(self) -> None:
         self.longest: dict[str, float] = {}
@@ -44,12 +44,12 @@ class Stopwatch:
         return taken
 
     def write(self, store: Store, name: bytes, first: int, deadline: int = 0) -> None:
-        """Time a batch of writes, which all else is measured against."""
+        """Time a batch of writes, the baseline for all other operations."""
         self._writing_seconds += self.time("write", write, store, name, first, deadline)
         self._written_count += BATCH
 
     def too_long(self) -> dict[str, float]:
-        """Return what took longer than it may."""
+        """Return the operations that exceeded the pause limit."""
         bound = self._writing_seconds / self._written_count * PAUSE_MAX_WRITES
         return {what: seconds for what, seconds in self.longest.items() if seconds >= bound}
 
@@ -76,7 +76,7 @@ def evict(store: Store) -> None:
 
 
 def life_of_a_million_keys() -> dict[str, float]:
-    """Return what took too long in it."""
+    """Write, evict, expire and flush a million keys. Return the operations that exceeded the pause limit."""
     watch = Stopwatch()
     store = make("lru", replicating=True)
     journal = store.dirty
@@ -93,7 +93,7 @@ def life_of_a_million_keys() -> dict[str, float]:
         journal.clear()
     store.advance(NOW + 5000)
     watch.tend("expire", store, lambda: not len(store))
-    # A million tombstones by now.
+    # The store now has a million tombstones.
     for first in range(0, KEYS // 4, BATCH):
         watch.write(store, b"k", first)
         journal.clear()
@@ -109,13 +109,13 @@ def life_of_a_million_keys() -> dict[str, float]:
 
 @pytest.mark.trial
 @pytest.mark.parametrize("frozen", [pytest.param(False, marks=pytest.mark.long), True], ids=["collected", "frozen"])
-def test_nothing_takes_long_while_a_million_keys_are_written_evicted_expired_and_flushed(frozen: bool) -> None:
+def test_no_long_pause_while_writing_evicting_expiring_and_flushing_a_million_keys(frozen: bool) -> None:
     assert gc.isenabled()
     gc.collect()
     if frozen:
         gc.freeze()
     try:
-        # A machine that others use can take the processor away in the midst of anything: the better of two runs counts.
+        # Use the better of two runs, because a shared machine adds noise.
         too_long = life_of_a_million_keys() and life_of_a_million_keys()
     finally:
         gc.unfreeze()
@@ -123,7 +123,7 @@ def test_nothing_takes_long_while_a_million_keys_are_written_evicted_expired_and
 
 
 @pytest.mark.skipif(not COMPILED, reason="the table in Python is short, not light")
-def test_records_are_nothing_to_the_garbage_collector() -> None:
+def test_records_are_not_tracked_by_the_garbage_collector() -> None:
     store = make("lfu", replicating=True)
     gc.collect()
     before = len(gc.get_objects())
@@ -134,7 +134,7 @@ def test_records_are_nothing_to_the_garbage_collector() -> None:
 
 
 def short_records_freed() -> dict[str, float]:
-    """Return what took too long of freeing a million records, each so short that the allocator puts off what is to be done then."""
+    """Free a million records small enough that the allocator defers coalescing. Return the operations that were too slow."""
     store = make()
     watch = Stopwatch()
     watch.write(store, b"k", 0)
@@ -149,13 +149,13 @@ def short_records_freed() -> dict[str, float]:
 
 @pytest.mark.trial
 @pytest.mark.skipif(not COMPILED, reason="records of Python's are not the allocator's")
-def test_the_allocator_puts_off_nothing_that_takes_long() -> None:
+def test_deferred_allocator_work_causes_no_long_pause() -> None:
     # The better of two runs counts, as above.
     assert not (short_records_freed() and short_records_freed())
 
 
 def room_made_under_a_lowered_bound() -> dict[str, float]:
-    """Return what took too long of the writes' waits for room, under a bound that was lowered far."""
+    """Evict after a large reduction of maxmemory. Return the operations that exceeded the pause limit."""
     keyspace = make_keyspace("lru")
     store = store_of(keyspace, 0)
     watch = Stopwatch()
@@ -170,13 +170,13 @@ def room_made_under_a_lowered_bound() -> dict[str, float]:
 
 
 @pytest.mark.trial
-def test_a_bound_that_is_lowered_far_stops_no_write() -> None:
+def test_large_maxmemory_reduction_stalls_no_write() -> None:
     # The better of two runs counts, as above.
     assert not (room_made_under_a_lowered_bound() and room_made_under_a_lowered_bound())
 
 
 @pytest.mark.skipif(not COMPILED, reason="in Python memory comes back at once")
-def test_a_flush_takes_no_time_and_the_memory_comes_back_in_steps() -> None:
+def test_flush_returns_immediately_and_frees_memory_incrementally() -> None:
     store = make()
     watch = Stopwatch()
     for first in range(0, 100_000, BATCH):
@@ -203,10 +203,10 @@ STEP_MAX_BYTES = 12 << 20
 
 
 def steps_of_the_heap() -> None:
-    """Print by how many bytes the allocator has less memory after a flush of `KEPT_BYTES`, and how many of them went at once."""
+    """Print how many bytes the heap shrinks after a flush of `KEPT_BYTES`, in total and in the largest step."""
     libc = ctypes.CDLL(None)
     libc.sbrk.restype = ctypes.c_void_p
-    # Its default, which otherwise grows with whatever was freed before: what Python reads as it starts, for one.
+    # Pin the default threshold. Otherwise it grows with earlier frees, such as those during Python's startup.
     libc.mallopt(M_TRIM_THRESHOLD, 128 << 10)
     store = make()
     for number in range(KEPT_BYTES // 150):
@@ -214,7 +214,7 @@ def steps_of_the_heap() -> None:
     store.flush()
     first = before = libc.sbrk(0)
     at_once = 0
-    # Nothing is collected meanwhile: a list that grows would lie on the heap, and hold all that is below it.
+    # Do not collect results in a list: it would be allocated on the heap and pin all memory below it.
     while store.release_one():
         now = libc.sbrk(0)
         at_once = max(at_once, before - now)
@@ -224,10 +224,10 @@ def steps_of_the_heap() -> None:
 
 @pytest.mark.skipif(not COMPILED, reason="records of Python's are not the allocator's")
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have ways of their own")
-def test_memory_goes_back_to_the_system_in_steps() -> None:
-    # In a process of its own: nothing else lies in its memory.
+def test_memory_is_returned_to_the_os_incrementally() -> None:
+    # Use a separate process so that the heap contains nothing else.
     program = f"from {__name__} import steps_of_the_heap as steps; steps()"
-    # And the allocator keeps nothing for the next request: wherever that lay, all below it would stay.
+    # Disable the thread cache: a cached chunk would pin all memory below it.
     environment = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}
     result = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True)
     given_back, at_once = map(int, result.stdout.split())

@@ -1,4 +1,4 @@
-"""Keys that expire by a write of their primary alone (consistency.md, rule 9)."""
+"""Expiry in quorum stores: only a write by the primary removes a key (consistency.md, rule 9)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def quorum(owned: bytearray, policy: str = "none") -> Store:
 
 
 def late(owned: bytearray) -> Store:
-    """Return a store with a key whose deadline has passed, and nothing noted."""
+    """Return a store with an empty journal and a key past its deadline."""
     store = quorum(owned)
     store.put(b"k", b"v", NOW + 10)
     store.advance(NOW + 10)
@@ -34,7 +34,7 @@ READS = ["get", "peek", "contains", "touch", "deadline", "idle_seconds", "memory
 
 
 @pytest.mark.parametrize("name", READS)
-def test_a_read_on_the_primary_deletes_what_is_due_by_a_write_before_it_says_so(name: str) -> None:
+def test_read_on_the_primary_deletes_an_expired_key_with_a_write(name: str) -> None:
     store = late(PRIMARY)
     stamp = stamp_of(store, b"k")
     assert not getattr(store, name)(b"k")
@@ -57,7 +57,7 @@ def test_a_read_on_a_replica_sees_the_key_until_the_primary_has_deleted_it(name:
 
 
 @pytest.mark.parametrize("owned", [PRIMARY, REPLICA], ids=["primary", "replica"])
-def test_nothing_drops_a_key_in_the_background(owned: bytearray) -> None:
+def test_background_work_does_not_drop_expired_keys(owned: bytearray) -> None:
     store = late(owned)
     store.advance(NOW + 10**6)
     store.tend(never)
@@ -68,7 +68,7 @@ def test_nothing_drops_a_key_in_the_background(owned: bytearray) -> None:
     assert len(store) == 1
 
 
-def test_the_primary_finds_what_is_due_and_deletes_it_by_a_write() -> None:
+def test_primary_finds_expired_keys_and_deletes_them_with_a_write() -> None:
     store = quorum(PRIMARY)
     for number in range(1000):
         store.put(b"%d" % number, b"v", NOW + 10 + number % 2 * 10**6)
@@ -90,7 +90,7 @@ def test_the_primary_finds_what_is_due_and_deletes_it_by_a_write() -> None:
     assert store.soonest == NOW + 10 + 10**6
 
 
-def test_a_key_that_lives_on_is_not_deleted_as_expired() -> None:
+def test_live_key_is_not_deleted_as_expired() -> None:
     store = quorum(PRIMARY)
     store.put(b"k", b"v", NOW + 10)
     store.put(b"n", b"v")
@@ -105,7 +105,7 @@ def test_a_key_that_lives_on_is_not_deleted_as_expired() -> None:
     assert store.due_keys(9) == [b"k"]
 
 
-def test_a_replica_neither_finds_nor_deletes_what_is_due_and_does_once_it_is_primary() -> None:
+def test_replica_expires_keys_only_after_promotion() -> None:
     store = late(REPLICA)
     assert store.due_keys(9) == []
     assert not store.delete_expired(b"k")
@@ -115,7 +115,7 @@ def test_a_replica_neither_finds_nor_deletes_what_is_due_and_does_once_it_is_pri
     assert store.delete_expired(b"k")
 
 
-def test_what_comes_from_the_primary_is_taken_without_a_look_at_the_clock() -> None:
+def test_replica_applies_changes_without_checking_the_clock() -> None:
     store = quorum(REPLICA)
     assert store.apply_put(b"k", b"v", NOW - 5, stamp_at(1))
     assert store.get(b"k") == b"v"
@@ -125,7 +125,7 @@ def test_what_comes_from_the_primary_is_taken_without_a_look_at_the_clock() -> N
     assert store.received == {b"k": 0}
 
 
-def test_an_eviction_that_meets_a_key_past_its_deadline_deletes_it_by_a_write() -> None:
+def test_eviction_deletes_an_expired_key_with_a_write() -> None:
     store = quorum(PRIMARY, "lru")
     store.put(b"k", b"v", NOW + 10)
     store.advance(NOW + 10)

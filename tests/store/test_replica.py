@@ -1,4 +1,4 @@
-"""What a store does with changes from other nodes, and what it remembers for them."""
+"""Applying remote changes to a store, and journaling local changes for replication."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def content(store: Store) -> dict[bytes, tuple[bytes, int, int]]:
 
 
 def apply(store: Store, change: tuple[str, bytes, int, int]) -> None:
-    """Apply one change; where its predecessor is not held, the whole record follows, as from a sender."""
+    """Apply one change. If its predecessor is missing, apply the full record, as a sender would resend it."""
     action, key, step, follows = change
     stamp = stamp_at(step, origin=step % 3 + 1)
     value = b"v%d" % (follows or step)
@@ -106,7 +106,7 @@ def test_the_later_stamp_wins_and_an_equal_one_changes_nothing() -> None:
     assert stamp_of(store, b"k") > stamp + 1
 
 
-def test_a_stamp_from_elsewhere_is_exceeded_by_all_that_follow_here() -> None:
+def test_local_stamps_exceed_every_received_stamp() -> None:
     changes: list[Callable[[Store, int], Any]] = [
         lambda store, stamp: store.apply_put(b"x", b"v", 0, stamp),
         lambda store, stamp: store.apply_delete(b"x", stamp),
@@ -123,7 +123,7 @@ def test_a_stamp_from_elsewhere_is_exceeded_by_all_that_follow_here() -> None:
         assert stamp_of(store, b"k") > ahead
 
 
-def test_an_expired_record_does_not_come_back_by_an_older_copy() -> None:
+def test_older_copy_does_not_resurrect_an_expired_record() -> None:
     store = make(replicating=True)
     store.put(b"k", b"new", NOW + 10)
     stamp = stamp_of(store, b"k")
@@ -133,7 +133,7 @@ def test_an_expired_record_does_not_come_back_by_an_older_copy() -> None:
     assert not store.apply_put(b"k", b"old", 0, stamp - 1)
 
 
-def test_a_record_that_arrives_expired_is_as_good_as_a_deletion() -> None:
+def test_record_that_arrives_expired_acts_as_a_deletion() -> None:
     store = make(replicating=True)
     store.put(b"k", b"old")
     stamp = stamp_at(10**6)
@@ -142,7 +142,7 @@ def test_a_record_that_arrives_expired_is_as_good_as_a_deletion() -> None:
     assert store.tombstone(b"k") == stamp
 
 
-def test_a_change_of_deadline_needs_the_record_that_it_follows() -> None:
+def test_deadline_change_requires_its_base_record() -> None:
     store = make(replicating=True)
     stamp = stamp_at(500)
     assert store.apply_deadline(b"k", NOW + 99, stamp, stamp - 1) is None
@@ -157,7 +157,7 @@ def test_a_change_of_deadline_needs_the_record_that_it_follows() -> None:
     assert store.tombstone(b"k") == stamp + 10
 
 
-def test_a_flush_leaves_a_floor_under_which_nothing_exists() -> None:
+def test_flush_sets_a_floor_that_rejects_older_changes() -> None:
     store = make(replicating=True)
     store.put(b"old", b"v")
     old = stamp_of(store, b"old")
@@ -176,7 +176,7 @@ def test_a_flush_leaves_a_floor_under_which_nothing_exists() -> None:
     assert other.floor == floor
 
 
-def test_a_store_that_nobody_follows_flushes_without_a_floor() -> None:
+def test_unreplicated_store_flushes_without_a_floor() -> None:
     store = make()
     store.put(b"k", b"v")
     store.flush()
@@ -210,7 +210,7 @@ SURVIVOR: dict[str, Callable[[Store, bytes], bool]] = {
 
 
 @pytest.mark.parametrize("name", SURVIVOR)
-def test_what_is_later_than_a_flush_from_elsewhere_is_there_at_once_for(name: str) -> None:
+def test_keys_newer_than_a_remote_flush_are_immediately_visible(name: str) -> None:
     store = make(replicating=True)
     for number in range(3000):
         store.put(b"old%d" % number, b"v")
@@ -226,7 +226,7 @@ def test_what_is_later_than_a_flush_from_elsewhere_is_there_at_once_for(name: st
     assert not store.contains(b"old7")
 
 
-def test_two_flushes_from_elsewhere_leave_what_is_later_than_both() -> None:
+def test_two_remote_flushes_keep_only_keys_newer_than_both() -> None:
     store = make(replicating=True)
     stamps = []
     for number in range(3):
@@ -242,7 +242,7 @@ def test_two_flushes_from_elsewhere_leave_what_is_later_than_both() -> None:
     assert len(store) == 500
 
 
-def test_the_journal_names_each_changed_key_once_and_what_a_deadline_followed() -> None:
+def test_journal_lists_each_key_once_with_the_base_stamp_of_deadline_changes() -> None:
     store = make(replicating=True)
     store.put(b"a", b"v")
     store.put(b"b", b"v")
@@ -262,7 +262,7 @@ def test_the_journal_names_each_changed_key_once_and_what_a_deadline_followed() 
     assert store.dirty == {b"a": 0, b"b": 0}
 
 
-def test_what_comes_from_elsewhere_is_journalled_only_to_be_relayed() -> None:
+def test_remote_changes_are_journaled_only_for_relay() -> None:
     for relay in (False, True):
         store = make(replicating=True)
         store.apply_put(b"put", b"v", 0, stamp_at(1), relay=relay)
@@ -272,7 +272,7 @@ def test_what_comes_from_elsewhere_is_journalled_only_to_be_relayed() -> None:
         assert store.dirty == ({b"put": 0, b"deleted": 0, b"told": stamp_at(3)} if relay else {})
 
 
-def test_what_comes_from_elsewhere_is_noted_where_somebody_wants_to_know_and_what_was_refused_is_not() -> None:
+def test_received_journal_lists_only_accepted_remote_changes() -> None:
     store = make(replicating=True)
     assert store.received is None
     store.received = {}
@@ -291,7 +291,7 @@ def test_what_comes_from_elsewhere_is_noted_where_somebody_wants_to_know_and_wha
     assert store.dirty == {b"own": 0}
 
 
-def test_a_local_flush_forgets_the_journal_after_it_was_announced() -> None:
+def test_local_flush_clears_the_journal_after_the_callback() -> None:
     store = make(replicating=True)
     store.put(b"k", b"v")
     announced: list[dict[bytes, int] | None] = []
@@ -301,7 +301,7 @@ def test_a_local_flush_forgets_the_journal_after_it_was_announced() -> None:
     assert store.dirty == {}
 
 
-def test_the_slots_together_name_every_record_and_every_tombstone_above_the_floor() -> None:
+def test_slot_keys_cover_every_record_and_tombstone_above_the_floor() -> None:
     store = make(replicating=True)
     store.apply_delete(b"under", stamp_at(1))
     store.apply_flush(stamp_at(2))
@@ -313,7 +313,7 @@ def test_the_slots_together_name_every_record_and_every_tombstone_above_the_floo
     assert sorted(keys) == sorted(b"%d" % number for number in range(1000))
 
 
-def test_every_store_of_a_node_keeps_a_journal_once_one_does() -> None:
+def test_start_journals_applies_to_every_store() -> None:
     keyspace = make_keyspace()
     assert store_of(keyspace, 0).dirty is None
     keyspace.start_journals(lambda store: None)
@@ -324,7 +324,7 @@ def test_every_store_of_a_node_keeps_a_journal_once_one_does() -> None:
     assert store_of(keyspace, 0).received == store_of(keyspace, 5).received == {}
 
 
-def test_every_store_of_a_node_knows_of_which_slots_it_is_primary() -> None:
+def test_slot_ownership_applies_to_every_store() -> None:
     keyspace = make_keyspace()
     by_replicas = [bytearray(b"\0") * SLOTS, bytearray(b"\1") * SLOTS]
     assert store_of(keyspace, 0).owned is None
@@ -339,7 +339,7 @@ def test_every_store_of_a_node_knows_of_which_slots_it_is_primary() -> None:
     assert one.owned is store_of(keyspace, 3).owned is None
 
 
-def test_every_store_of_a_node_knows_whether_others_hold_what_it_holds() -> None:
+def test_alone_flag_applies_to_every_store() -> None:
     keyspace = make_keyspace()
     assert not store_of(keyspace, 0).alone
     keyspace.alone = True
@@ -349,7 +349,7 @@ def test_every_store_of_a_node_knows_whether_others_hold_what_it_holds() -> None
     assert not store_of(keyspace, 3).alone
 
 
-def test_a_store_knows_what_it_promises_and_how_many_nodes_hold_it() -> None:
+def test_store_definition_sets_level_and_replica_count() -> None:
     keyspace = make_keyspace()
     assert (store_of(keyspace, 0).level, store_of(keyspace, 0).replicas, store_of(keyspace, 0).expires_alone) == ("async", 0, True)
     keyspace.define("q", maxmemory=0, policy=POLICIES["none"], ttl_ms=0, level="quorum", replicas=5)

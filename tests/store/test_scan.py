@@ -1,4 +1,4 @@
-"""Walking through a store: scans and random keys."""
+"""Key scans and random key selection."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.store.stores import NOW, make
 
 
 @pytest.mark.parametrize("count", [1, 10, 1000])
-def test_a_scan_returns_every_key_that_stays_although_others_come_and_go(count: int) -> None:
+def test_scan_returns_every_stable_key_despite_concurrent_changes(count: int) -> None:
     store = make()
     rng = random.Random(3)
     stay = {b"stay%d" % number for number in range(3000)}
@@ -31,13 +31,13 @@ def test_a_scan_returns_every_key_that_stays_although_others_come_and_go(count: 
 
 
 @pytest.mark.parametrize("cursor", [1 << 63, (1 << 64) - 1, 1 << 200, -1, SLOTS])
-def test_a_scan_from_a_cursor_that_was_never_given_ends(cursor: int) -> None:
+def test_scan_from_an_invalid_cursor_ends(cursor: int) -> None:
     store = make()
     store.put(b"k", b"v")
     assert store.scan(cursor, 10) == (0, [])
 
 
-def test_a_scan_returns_about_as_many_keys_as_were_asked_for() -> None:
+def test_scan_returns_about_the_requested_count() -> None:
     store = make()
     for number in range(100_000):
         store.put(b"%d" % number, b"v")
@@ -51,7 +51,7 @@ def test_a_scan_returns_about_as_many_keys_as_were_asked_for() -> None:
     assert max(sizes) < 150
 
 
-def test_a_scan_of_a_sparse_store_does_not_come_back_with_nothing_until_its_end() -> None:
+def test_scan_of_a_sparse_store_returns_no_empty_page_before_the_end() -> None:
     store = make()
     for number in range(5):
         store.put(b"%d" % number, b"v")
@@ -62,7 +62,7 @@ def test_a_scan_of_a_sparse_store_does_not_come_back_with_nothing_until_its_end(
     assert store.scan(0, 1) == (0, [])
 
 
-def test_neither_keys_nor_scan_returns_what_has_expired() -> None:
+def test_keys_and_scan_skip_expired_keys() -> None:
     store = make()
     for number in range(100):
         store.put(b"%d" % number, b"v", NOW + 5 if number % 2 else 0)
@@ -74,7 +74,7 @@ def test_neither_keys_nor_scan_returns_what_has_expired() -> None:
 
 
 @pytest.mark.parametrize("keys", [10, 5000])
-def test_random_keys_are_any_keys_with_about_the_same_chance(keys: int) -> None:
+def test_random_key_is_roughly_uniform(keys: int) -> None:
     store = make()
     assert store.random_key() is None
     for number in range(keys):
@@ -92,7 +92,7 @@ def test_a_random_key_is_found_among_many_that_have_expired() -> None:
     store.put(b"live", b"v")
     store.advance(NOW + 5)
     assert store.random_key() == b"live"
-    # It does not expire them all one by one to find it.
+    # The search must not expire all keys one by one.
     assert store.expired <= 100
     store.delete(b"live")
     assert store.random_key() is None

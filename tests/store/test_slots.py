@@ -1,4 +1,4 @@
-"""One slot by itself: counted, listed, compared, dropped."""
+"""Per-slot operations: count, list, digest and drop."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def digests(store: Store) -> dict[int, int]:
 
 
 def by_definition(store: Store, slot: int) -> int:
-    """Return the digest as it is defined, made anew."""
+    """Compute the digest from its definition, without the cache."""
     total = 0
     for key in store.keys_in_slot(slot, 10**6):
         total += xxh64_intdigest(stamp_of(store, key).to_bytes(16, "big") + key)
     return total % (1 << 64)
 
 
-# What a slot holds
+# Slot contents
 
 
 def test_the_keys_of_a_slot_are_counted_and_listed() -> None:
@@ -48,7 +48,7 @@ def test_the_keys_of_a_slot_are_counted_and_listed() -> None:
     assert store.slots_in_use() == sorted({slot_of(key) for key in keys})
 
 
-def test_a_part_of_a_slots_keys_is_listed_where_so_many_are_asked_for() -> None:
+def test_keys_in_slot_honors_the_count() -> None:
     store = make()
     for number in range(50):
         store.put(b"{t}%d" % number, b"v", NOW + 1 if number % 2 else 0)
@@ -66,7 +66,7 @@ def test_the_slots_of_an_empty_store_are_empty() -> None:
     store.drop_slot(7)
 
 
-def test_a_summary_names_what_is_held_and_what_was_deleted_above_the_floor() -> None:
+def test_summary_lists_records_and_tombstones_above_the_floor() -> None:
     store = make(replicating=True)
     store.apply_delete(b"{t}under", stamp_at(1))
     store.apply_flush(stamp_at(2))
@@ -93,7 +93,7 @@ SURVIVOR: dict[str, Callable[[Store], bool]] = {
 
 
 @pytest.mark.parametrize("name", SURVIVOR)
-def test_what_is_later_than_a_flush_from_elsewhere_is_in_its_slot_at_once_for(name: str) -> None:
+def test_keys_newer_than_a_remote_flush_are_immediately_visible_in_their_slot(name: str) -> None:
     store = make(replicating=True)
     store.put(b"{t}old", b"v")
     store.put(b"other", b"v")
@@ -106,7 +106,7 @@ def test_what_is_later_than_a_flush_from_elsewhere_is_in_its_slot_at_once_for(na
 # Digests
 
 
-def test_a_digest_is_the_one_that_is_defined() -> None:
+def test_digest_matches_its_definition() -> None:
     store = make(replicating=True)
     store.apply_put(b"{t}a", b"v", 0, 5 * STAMP_STEP + 3)
     store.apply_put(b"{t}b", b"w", 0, (1 << 100) + 3)
@@ -157,7 +157,7 @@ def take(store: Store, step: Step) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(STEPS, st.booleans())
-def test_a_digest_that_is_kept_is_the_one_that_would_be_made_anew(steps: list[Step], alone: bool) -> None:
+def test_cached_digest_equals_the_recomputed_one(steps: list[Step], alone: bool) -> None:
     store = make(replicating=True)
     store.expires_alone = alone
     for step in steps:
@@ -213,7 +213,7 @@ def test_differing_content_has_differing_digests(left: dict[bytes, tuple[int, in
     assert (stores[0].slot_digest(SLOT) == stores[1].slot_digest(SLOT)) == same
 
 
-def test_two_keys_that_change_places_change_the_digest() -> None:
+def test_swapping_the_stamps_of_two_keys_changes_the_digest() -> None:
     store, other = make(replicating=True), make(replicating=True)
     store.apply_put(b"{t}a", b"v", 0, stamp_at(1))
     store.apply_put(b"{t}b", b"v", 0, stamp_at(2))
@@ -222,7 +222,7 @@ def test_two_keys_that_change_places_change_the_digest() -> None:
     assert store.slot_digest(SLOT) != other.slot_digest(SLOT)
 
 
-def test_keys_past_their_deadline_are_no_part_of_a_digest_whether_they_were_dropped_or_not() -> None:
+def test_digest_excludes_expired_keys_even_before_removal() -> None:
     store, other = make(replicating=True), make(replicating=True)
     for each in (store, other):
         each.apply_put(b"{t}stays", b"v", 0, stamp_at(1))
@@ -235,12 +235,12 @@ def test_keys_past_their_deadline_are_no_part_of_a_digest_whether_they_were_drop
         each.advance(NOW + 10)
     assert store.get(b"{t}goes") is None
     assert other.slot_digest(SLOT) == store.slot_digest(SLOT) == by_definition(store, SLOT) != before
-    # One whose clock is behind still has it.
+    # A node with a lagging clock still includes the key.
     other.advance(NOW + 9)
     assert other.slot_digest(SLOT) == before
 
 
-def test_where_keys_expire_by_a_write_alone_a_deadline_that_passes_changes_no_digest() -> None:
+def test_passing_deadline_does_not_change_a_quorum_store_digest() -> None:
     store = make(replicating=True)
     store.expires_alone = False
     store.put(b"{t}k", b"v", NOW + 10)
@@ -253,7 +253,7 @@ def test_where_keys_expire_by_a_write_alone_a_deadline_that_passes_changes_no_di
 
 @pytest.mark.trial
 def test_a_digest_of_a_store_of_a_million_keys_takes_less_than_a_millisecond_a_slot() -> None:
-    # As many keys in a slot as a million in all would have; the better of several, on a machine that others use.
+    # A slot has this many keys in a store of a million. Use the best of several runs to reduce noise.
     store = make(replicating=True)
     for number in range(61):
         store.put(b"%012d{t}" % number, bytes(100), NOW + 1000 + number)
@@ -267,10 +267,10 @@ def test_a_digest_of_a_store_of_a_million_keys_takes_less_than_a_millisecond_a_s
     assert min(timed() for _ in range(5)) < 0.001
 
 
-# Slots that are given up
+# Dropping slots
 
 
-def test_a_slot_that_is_dropped_leaves_nothing_and_nobody_is_told() -> None:
+def test_dropped_slot_leaves_no_state_and_is_not_replicated() -> None:
     store = make(replicating=True)
     store.received = {}
     for number in range(300):
@@ -288,14 +288,14 @@ def test_a_slot_that_is_dropped_leaves_nothing_and_nobody_is_told() -> None:
     assert store.volatile == len(store)
     assert (store.slot_keys(SLOT), store.slot_summary(SLOT), store.slot_digest(SLOT)) == ([], [], 0)
     assert not store.tombstone(b"{t}5")
-    # What comes for it afterwards is taken, however old.
+    # Later changes to the slot are accepted, however old their stamps.
     assert store.apply_put(b"{t}5", b"v", 0, stamp_at(0))
     store.advance(NOW + 100)
     store.tend(never)
     assert list(store.keys()) == [b"{t}5"]
 
 
-def test_the_memory_of_a_dropped_slot_comes_back_step_by_step() -> None:
+def test_dropped_slot_is_freed_incrementally() -> None:
     store = make(replicating=True)
     store.put(b"keep", b"v", NOW + 5)
     empty = store.used_bytes()
@@ -312,7 +312,7 @@ def test_the_memory_of_a_dropped_slot_comes_back_step_by_step() -> None:
 
 
 @pytest.mark.parametrize("emptying", ["flush", "apply_flush", "discard_all"])
-def test_a_store_that_is_emptied_while_a_dropped_slot_is_not_yet_freed_takes_no_more_than_a_new_one(emptying: str) -> None:
+def test_emptying_a_store_also_frees_a_dropped_slot(emptying: str) -> None:
     store = make()
     empty = store.used_bytes()
     for number in range(5000):
@@ -327,7 +327,7 @@ def test_a_store_that_is_emptied_while_a_dropped_slot_is_not_yet_freed_takes_no_
     assert (store.used_bytes(), len(store)) == (empty, 0)
 
 
-def test_a_frozen_copy_keeps_what_a_dropped_slot_held() -> None:
+def test_snapshot_keeps_the_records_of_a_dropped_slot() -> None:
     store = make()
     for number in range(5000):
         store.put(b"{t}%d" % number, b"v", NOW + number)
@@ -338,7 +338,7 @@ def test_a_frozen_copy_keeps_what_a_dropped_slot_held() -> None:
 
 
 @pytest.mark.parametrize("emptying", ["flush", "apply_flush"])
-def test_a_frozen_copy_keeps_what_a_flush_took_of_a_large_slot(emptying: str) -> None:
+def test_snapshot_keeps_the_records_of_a_flushed_large_slot(emptying: str) -> None:
     store = make()
     for number in range(5000):
         store.put(b"{t}%d" % number, b"v", NOW + 9)
@@ -352,7 +352,7 @@ def test_a_frozen_copy_keeps_what_a_flush_took_of_a_large_slot(emptying: str) ->
     assert len(list(frozen.records())) == 5000
 
 
-def test_a_copy_of_a_shared_slot_keeps_the_accounts_straight() -> None:
+def test_copy_on_write_of_a_slot_keeps_memory_accounting_correct() -> None:
     store = make()
     empty = store.used_bytes()
     for number in range(3000):

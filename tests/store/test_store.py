@@ -1,4 +1,4 @@
-"""A named store: what is put, read, changed and deleted."""
+"""Basic store operations: put, get, update and delete."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ACTIONS = [
 ]
 
 
-def test_what_is_put_is_got_until_it_is_deleted() -> None:
+def test_put_get_and_delete() -> None:
     store = make()
     store.put(b"k", b"v")
     assert store.get(b"k") == b"v"
@@ -59,7 +59,7 @@ def test_a_deadline_is_set_and_removed() -> None:
     assert not store.set_deadline(b"none", NOW + 5)
 
 
-def test_peek_is_no_access_and_get_and_touch_are() -> None:
+def test_get_and_touch_reset_idle_time_but_peek_does_not() -> None:
     store = make()
     store.put(b"k", b"v")
     store.advance(NOW + 10_000)
@@ -84,7 +84,7 @@ def test_an_empty_key_and_an_empty_value_are_like_any_other() -> None:
     assert len(store) == 0
 
 
-def test_a_value_of_64_mib_is_held_and_counted_and_let_go() -> None:
+def test_64_mib_value_is_stored_accounted_and_freed() -> None:
     store = make()
     empty = store.used_bytes()
     store.put(b"k", bytes(64 << 20))
@@ -97,7 +97,7 @@ def test_a_value_of_64_mib_is_held_and_counted_and_let_go() -> None:
     assert store.used_bytes() == empty
 
 
-def test_one_key_written_many_times_takes_no_more_than_once() -> None:
+def test_overwriting_a_key_does_not_grow_memory() -> None:
     store = make(replicating=True)
     store.put(b"k", b"v" * 50, NOW + 10)
     once = store.used_bytes()
@@ -108,7 +108,7 @@ def test_one_key_written_many_times_takes_no_more_than_once() -> None:
     assert (len(store), store.volatile, store.dirty) == (1, 1, {b"k": 0})
 
 
-def test_deadlines_at_the_ends_of_the_scale() -> None:
+def test_extreme_deadlines() -> None:
     store = make()
     store.put(b"past", b"v", 1)
     store.put(b"before time", b"v", -(1 << 62))
@@ -125,7 +125,7 @@ def test_deadlines_at_the_ends_of_the_scale() -> None:
     assert not store.contains(b"k")
 
 
-def test_a_clock_that_goes_back_keeps_what_is_in_use_in_use() -> None:
+def test_idle_time_survives_a_backward_clock_step() -> None:
     store = make("lru")
     store.put(b"k", b"v")
     store.advance(NOW - 3_600_000)
@@ -134,7 +134,7 @@ def test_a_clock_that_goes_back_keeps_what_is_in_use_in_use() -> None:
     assert 59 <= (store.idle_seconds(b"k") or 0) <= 60
 
 
-def test_every_stamp_exceeds_all_before_it_even_when_the_clock_goes_back() -> None:
+def test_stamps_increase_even_when_the_clock_goes_back() -> None:
     store = make(replicating=True)
     stamps = []
     for now in (NOW, NOW + 5, NOW - 10_000, NOW + 5):
@@ -181,7 +181,7 @@ def test_a_store_behaves_as_a_dictionary_with_deadlines(steps: list[tuple[str, i
                 else:
                     stamps[key] = stamp_of(store, key)
         elif action in ("adv", "back"):
-            # Lazy expiry: what has not been looked at comes back with the clock, so look.
+            # Expire keys now: one that was not yet removed would reappear when the clock goes back.
             assert {k for k in model if store.contains(k)} == set(model)
             store.tend(never)
             now += amount if action == "adv" else -amount

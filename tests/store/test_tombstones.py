@@ -1,4 +1,4 @@
-"""Deleted keys are remembered, in bounds."""
+"""Tombstones of deleted keys and their limits."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def bury(buried: Tombstones, key: bytes, stamp: int) -> None:
     buried.bury(slot_of(key), key, stamp)
 
 
-def test_a_deletion_leaves_a_tombstone_only_while_somebody_follows() -> None:
+def test_deletion_leaves_a_tombstone_only_when_replicating() -> None:
     alone, followed = make(), make(replicating=True)
     for store in (alone, followed):
         store.put(b"k", b"v")
@@ -36,7 +36,7 @@ def test_tombstones_are_bounded_and_the_oldest_go_first() -> None:
     assert [number for number in range(50) if store.tombstone(b"%d" % number)] == list(range(40, 50))
 
 
-def test_tombstones_go_with_time_and_not_before() -> None:
+def test_tombstones_expire_after_their_ttl() -> None:
     store = make(replicating=True, tombstone_ttl_ms=1000)
     for number in range(50):
         store.advance(NOW + number)
@@ -51,7 +51,7 @@ def test_tombstones_go_with_time_and_not_before() -> None:
     assert not any(store.tombstone(b"%d" % number) for number in range(50))
 
 
-def test_one_key_that_is_deleted_again_and_again_pushes_out_no_other_and_takes_no_more() -> None:
+def test_repeated_deletion_of_one_key_displaces_no_other_tombstone() -> None:
     store = make(replicating=True, tombstones_max=100)
     for number in range(50):
         store.put(b"%d" % number, b"v")
@@ -64,7 +64,7 @@ def test_one_key_that_is_deleted_again_and_again_pushes_out_no_other_and_takes_n
     assert store.used_bytes() < used + 30_000
 
 
-def test_collecting_stops_when_time_is_up_even_where_all_are_stale() -> None:
+def test_collection_honors_its_time_budget_even_if_all_entries_are_stale() -> None:
     buried = Tombstones(10_000, 1000)
     for number in range(1000):
         bury(buried, b"%d" % number, stamp_at(number))
@@ -97,7 +97,7 @@ def test_tombstones_under_the_floor_are_forgotten() -> None:
     assert store.used_bytes() < used - 100_000
 
 
-def test_nothing_is_held_for_keys_that_were_all_written_again() -> None:
+def test_no_memory_remains_after_all_keys_are_rewritten() -> None:
     buried = Tombstones(10_000, 1000)
     for number in range(1000):
         bury(buried, b"%d" % number, stamp_at(number))
@@ -108,7 +108,7 @@ def test_nothing_is_held_for_keys_that_were_all_written_again() -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["bury", "discard", "collect"]), st.integers(0, 30)), max_size=200), st.integers(0, 12))
-def test_tombstones_are_a_dictionary_of_the_latest_burials(steps: list[tuple[str, int]], limit: int) -> None:
+def test_tombstones_behave_as_a_dictionary_of_the_latest_deletions(steps: list[tuple[str, int]], limit: int) -> None:
     buried = Tombstones(limit, 1000)
     model: dict[bytes, int] = {}
     for number, (action, which) in enumerate(steps):
@@ -142,7 +142,7 @@ def fill(buried: Tombstones, tag: bytes, first: int, count: int) -> list[bytes]:
     return keys
 
 
-def test_a_slots_tombstones_are_forgotten_up_to_a_stamp_that_all_replicas_have() -> None:
+def test_slot_tombstones_are_collected_up_to_a_fully_replicated_stamp() -> None:
     store = make(replicating=True)
     for number in range(10):
         store.apply_delete(b"%d{t}" % number, stamp_at(number + 1))
@@ -151,11 +151,11 @@ def test_a_slots_tombstones_are_forgotten_up_to_a_stamp_that_all_replicas_have()
     assert [number for number in range(10) if store.tombstone(b"%d{t}" % number)] == [6, 7, 8, 9]
     assert all(store.tombstone(b"%d{u}" % number) for number in range(10))
     assert (store.tombstones, store.tombstones_lost) == (14, 0)
-    # Nothing stands in the way of what is older any more: that is for who proves it.
+    # Older records are accepted again. The caller must prove that none can arrive.
     assert store.apply_put(b"3{t}", b"v", 0, stamp_at(2))
 
 
-def test_near_the_bound_the_oldest_of_a_level_slot_become_its_floor_and_others_stay() -> None:
+def test_near_the_limit_oldest_tombstones_of_a_synced_slot_become_its_floor() -> None:
     buried = Tombstones(80, 1000)
     level, behind = slot_of(b"{t}"), slot_of(b"{u}")
     others = fill(buried, b"u", 0, 30)
@@ -169,20 +169,20 @@ def test_near_the_bound_the_oldest_of_a_level_slot_become_its_floor_and_others_s
     assert buried.count == 80
 
 
-def test_at_the_bound_what_nobody_knows_to_be_level_is_lost_and_counted() -> None:
+def test_at_the_limit_unsynced_tombstones_are_dropped_and_counted() -> None:
     buried = Tombstones(80, 1000)
     fill(buried, b"u", 0, 100)
     assert (buried.count, buried.lost, buried.floors) == (80, 20, {})
 
 
-def test_a_tombstone_that_goes_with_age_is_not_lost() -> None:
+def test_expired_tombstone_is_not_counted_as_lost() -> None:
     buried = Tombstones(80, 1000)
     fill(buried, b"u", 0, 40)
     buried.collect(stamp_at(100), never)
     assert (buried.count, buried.lost, buried.used_bytes) == (0, 0, 0)
 
 
-def test_a_record_at_or_under_a_slots_floor_is_taken_as_deleted_and_its_sender_can_learn_of_it() -> None:
+def test_record_at_or_below_the_slot_floor_is_reported_as_deleted() -> None:
     store = make(replicating=True, tombstones_max=16)
     slot = slot_of(b"{t}")
     store.apply_put(b"held{t}", b"v", 0, stamp_at(3))
@@ -197,13 +197,13 @@ def test_a_record_at_or_under_a_slots_floor_is_taken_as_deleted_and_its_sender_c
     assert store.tombstone(b"39{t}") == stamp_at(39)
     assert (store.tombstone(b"held{t}"), store.tombstone(b"other")) == (0, 0)
     assert not store.apply_put(b"new{t}", b"v", 0, floor)
-    # What is held, later, or of another slot is as ever.
+    # Stored keys, later stamps and other slots are unaffected.
     assert store.apply_put(b"held{t}", b"w", 0, stamp_at(4))
     assert store.apply_put(b"later{t}", b"v", 0, floor + 1)
     assert store.apply_put(b"other", b"v", 0, stamp_at(1))
 
 
-def test_a_slot_that_is_given_up_or_a_store_that_begins_anew_has_no_floor() -> None:
+def test_dropping_a_slot_or_discarding_the_store_clears_the_floor() -> None:
     for forget in (lambda store: store.drop_slot(slot_of(b"{t}")), lambda store: store.discard_all()):
         store = make(replicating=True, tombstones_max=16)
         store.slot_in_sync(slot_of(b"{t}"), stamp_at(20))
@@ -213,12 +213,12 @@ def test_a_slot_that_is_given_up_or_a_store_that_begins_anew_has_no_floor() -> N
         forget(store)
         assert not store.slot_floor(slot_of(b"{t}"))
         assert store.apply_put(b"k{t}", b"v", 0, stamp_at(0))
-        # Nor does it know of a deletion.
+        # The tombstones are gone too.
         assert store.tombstone(b"39{t}") == 0
         assert store.apply_put(b"39{t}", b"v", 0, stamp_at(1))
 
 
-def test_a_level_never_goes_back() -> None:
+def test_synced_stamp_never_decreases() -> None:
     buried = Tombstones(8, 1000)
     buried.slot_in_sync(slot_of(b"{t}"), stamp_at(50))
     buried.slot_in_sync(slot_of(b"{t}"), stamp_at(1))
@@ -227,7 +227,7 @@ def test_a_level_never_goes_back() -> None:
     assert buried.floors
 
 
-def test_what_is_left_of_forgotten_tombstones_is_swept_away() -> None:
+def test_background_work_frees_collected_tombstones() -> None:
     store = make(replicating=True)
     empty = store.used_bytes()
     for number in range(2000):
@@ -240,7 +240,7 @@ def test_what_is_left_of_forgotten_tombstones_is_swept_away() -> None:
     assert store.used_bytes() < empty + (full - empty) // 10
 
 
-def test_a_store_that_no_other_node_holds_remembers_no_deletion_but_notes_it() -> None:
+def test_store_without_replicas_journals_deletions_but_keeps_no_tombstones() -> None:
     store = make(replicating=True)
     store.alone = True
     store.put(b"k", b"v")

@@ -1,4 +1,4 @@
-"""A type says all that is to be known of its values."""
+"""Value type registry."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from hypercache.values import STRING, register, type_coded, type_of
 from tests.store.counters import COUNTERS, Counter
 
 
-def test_the_class_of_a_value_and_its_code_tell_the_type() -> None:
+def test_type_is_found_by_class_and_by_code() -> None:
     assert type_of(b"text") is type_coded(0) is STRING
     assert type_of(Counter(3)) is type_coded(255) is COUNTERS
 
 
-def test_a_code_that_nobody_has_is_no_type_and_does_no_more_harm() -> None:
+def test_unknown_type_code_is_rejected() -> None:
     with pytest.raises(MalformedMessageError, match="no type of values has the code 77 here"):
         type_coded(77)
 
 
 @pytest.mark.parametrize("value", [b"", b"text", bytes(1000), Counter(7, 5)])
-def test_a_value_survives_being_written_down(value: object) -> None:
+def test_value_encoding_round_trips(value: object) -> None:
     kind = type_of(value)
     assert kind.decode(kind.encode(value)) == value
 
 
-def test_a_copy_stays_as_it_is() -> None:
+def test_copy_is_independent_of_the_original() -> None:
     counter = Counter(3)
     copy = COUNTERS.copy(counter)
     counter.step()

@@ -1,4 +1,4 @@
-"""Stores that were found on the disk, and are yet to be defined: what holds for the others holds for them."""
+"""Stores loaded from disk before their definition is known."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def with_one_aside() -> tuple[Keyspace, Store]:
     return keyspace, store
 
 
-def test_what_all_stores_are_told_reaches_them_too() -> None:
+def test_keyspace_settings_apply_to_undefined_stores() -> None:
     keyspace, store = with_one_aside()
     guard = object()
     keyspace.start_journals(lambda _: None, received=True)
@@ -35,14 +35,14 @@ def test_what_all_stores_are_told_reaches_them_too() -> None:
     assert (store.alone, store.samples, store.policy, store.now_ms) == (True, 17, POLICIES["lru"], NOW + 1000)
 
 
-def test_their_memory_counts() -> None:
+def test_undefined_stores_count_toward_used_memory() -> None:
     keyspace, store = with_one_aside()
     before = keyspace.used_bytes()
     store.put(b"k", bytes(1 << 20))
     assert keyspace.used_bytes() >= before + (1 << 20)
 
 
-def test_clients_cannot_have_them() -> None:
+def test_undefined_stores_are_hidden_from_clients() -> None:
     keyspace, store = with_one_aside()
     assert keyspace.named("books") is None
     assert store not in keyspace.all_stores()

@@ -1,4 +1,4 @@
-"""What a store remembers of the writes that its records have seen: no more than is needed, and no longer."""
+"""Per-record version vectors: when a store creates, prunes and frees them."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def versioned() -> Store:
 
 
 def tend(store: Store, now_ms: int) -> None:
-    """Let the background work go all round."""
+    """Advance the clock and run a full pass of background work."""
     store.advance(now_ms)
     for _ in range(4):
         store.tend(never)
 
 
 def told(store: Store, key: bytes, value: bytes | None, steps: int, vector: dict[int, int]) -> int:
-    """Have another node's write taken; return its stamp."""
+    """Apply another node's write and return its stamp."""
     stamp = stamp_at(steps)
     store.apply_version(key, value, 0, stamp, {**vector, 3: stamp >> 64})
     return stamp
@@ -42,7 +42,7 @@ def test_a_key_that_one_node_writes_needs_no_vector() -> None:
     assert store.vector_of(b"1", stamp_of(store, b"1")) is None
 
 
-def test_a_write_has_seen_what_it_replaces_be_it_a_record_a_deletion_or_one_that_has_expired() -> None:
+def test_write_inherits_the_vector_of_a_record_tombstone_or_expired_key() -> None:
     store = versioned()
     seen = told(store, b"k", b"theirs", 1, {}) >> 64
     store.put(b"k", b"ours")
@@ -58,7 +58,7 @@ def test_a_write_has_seen_what_it_replaces_be_it_a_record_a_deletion_or_one_that
     assert store.vector_of(b"k", stamp := store.tombstone(b"k")) == {3: seen, OWN: stamp >> 64}
 
 
-def test_nodes_leave_the_vector_of_a_key_that_is_written_all_the_time() -> None:
+def test_old_nodes_are_pruned_from_the_vector_of_a_hot_key() -> None:
     store = versioned()
     told(store, b"k", b"theirs", 1, {})
     for second in range(0, 3 * TTL_MS, 1000):
@@ -68,7 +68,7 @@ def test_nodes_leave_the_vector_of_a_key_that_is_written_all_the_time() -> None:
     assert store.vector_of(b"k", stamp_of(store, b"k")) is None
 
 
-def test_nodes_leave_the_vector_of_a_key_that_nobody_writes_and_its_memory_comes_back() -> None:
+def test_vector_of_an_idle_key_is_pruned_and_freed() -> None:
     store = versioned()
     for number in range(50):
         told(store, b"%d" % number, b"v", 1, {})
@@ -95,7 +95,7 @@ def test_a_write_needs_no_vector_once_all_replicas_have_it() -> None:
     assert store.vector_of(b"{s}made", made) == {3: made >> 64, 4: 17}
 
 
-def test_what_was_made_of_several_writes_keeps_the_latest_of_them() -> None:
+def test_merged_record_keeps_its_latest_vector_entry() -> None:
     store = versioned()
     stamp = stamp_at(5, origin=1000)
     store.apply_version(b"k", b"v", 0, stamp, {3: stamp >> 64, 4: 17, 5: 18})
@@ -107,7 +107,7 @@ def test_what_was_made_of_several_writes_keeps_the_latest_of_them() -> None:
     assert store.vector_of(b"k", stamp) == {3: stamp >> 64}
 
 
-def test_a_vector_names_a_bounded_number_of_nodes_those_that_wrote_last() -> None:
+def test_vector_is_limited_to_the_most_recent_writers() -> None:
     store = versioned()
     stamp = told(store, b"k", b"v", 1, {100 + number: number for number in range(1, 200)})
     vector = store.vector_of(b"k", stamp)
@@ -116,7 +116,7 @@ def test_a_vector_names_a_bounded_number_of_nodes_those_that_wrote_last() -> Non
     assert {3, 299} <= vector.keys()
 
 
-def test_memory_comes_back_when_keys_a_slot_or_everything_goes() -> None:
+def test_vectors_are_freed_on_flush_discard_and_slot_drop() -> None:
     for drop in (Store.flush, Store.discard_all, lambda store: store.drop_slot(slot_of(b"k"))):
         store, plain = versioned(), make(replicating=True, tombstone_ttl_ms=TTL_MS)
         for each in (store, plain):
@@ -129,7 +129,7 @@ def test_memory_comes_back_when_keys_a_slot_or_everything_goes() -> None:
         assert store.used_bytes() == plain.used_bytes()
 
 
-def test_a_frozen_copy_of_the_vectors_does_not_change() -> None:
+def test_vector_snapshot_does_not_change() -> None:
     store = versioned()
     stamp = told(store, b"k", b"v", 1, {5: 1})
     frozen = store.vectors()

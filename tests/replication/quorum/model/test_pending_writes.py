@@ -1,4 +1,4 @@
-"""Which answers wait for a majority, and when they may go (consistency.md, rules 1 and 12)."""
+"""Replies that wait for a majority, and when they are released (consistency.md, rules 1 and 12)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def pending_of(active: tuple[int, ...], planned: tuple[int, ...] = (), level: tu
     return pending
 
 
-def test_an_answer_waits_until_a_majority_has_the_change() -> None:
+def test_reply_waits_until_a_majority_has_the_change() -> None:
     pending = pending_of((ME, A, B, C, D))
     pending.write(SLOT, b"k", 100)
     assert pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
@@ -30,13 +30,13 @@ def test_an_answer_waits_until_a_majority_has_the_change() -> None:
     assert pending.count == 0
 
 
-def test_a_node_alone_waits_for_nobody() -> None:
+def test_single_node_does_not_wait() -> None:
     pending = pending_of((ME,))
     assert pending.write(SLOT, b"k", 100) == []
     assert not pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
 
 
-def test_what_the_primary_itself_does_not_hold_for_good_is_held_by_the_others_alone() -> None:
+def test_primary_counts_only_once_its_own_write_is_durable() -> None:
     pending = pending_of((ME, A, B))
     assert pending.write(SLOT, b"k", 100, held=False) == []
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
@@ -48,7 +48,7 @@ def test_what_the_primary_itself_does_not_hold_for_good_is_held_by_the_others_al
     assert pending.acknowledged(SLOT, b"k", B, 200) == ["x"]
 
 
-def test_who_is_not_level_does_not_count_until_it_is() -> None:
+def test_replica_counts_only_once_it_is_in_sync() -> None:
     pending = PendingWrites(ME)
     quorum = SlotQuorum((ME, A, B))
     quorum.level.add(ME)
@@ -60,14 +60,14 @@ def test_who_is_not_level_does_not_count_until_it_is() -> None:
     assert pending.recount(SLOT) == ["w"]
 
 
-def test_who_is_in_no_list_does_not_count() -> None:
+def test_ack_from_a_non_replica_does_not_count() -> None:
     pending = pending_of((ME, A, B), level=(ME, A, B, C))
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
     assert pending.acknowledged(SLOT, b"k", C, 100) == []
 
 
-def test_planned_nodes_must_have_it_too() -> None:
+def test_planned_replica_set_needs_a_majority_too() -> None:
     pending = pending_of((ME, A, B), (B, C, D))
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
@@ -76,7 +76,7 @@ def test_planned_nodes_must_have_it_too() -> None:
     assert pending.acknowledged(SLOT, b"k", B, 100) == ["w"]
 
 
-def test_a_later_change_stands_for_the_earlier_one_and_not_the_other_way_round() -> None:
+def test_ack_of_an_earlier_change_does_not_cover_a_later_one() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "first", 5.0, wrote=True)
@@ -87,7 +87,7 @@ def test_a_later_change_stands_for_the_earlier_one_and_not_the_other_way_round()
     assert pending.acknowledged(SLOT, b"k", B, 200) == ["second"]
 
 
-def test_a_record_that_is_stamped_again_keeps_who_waits_for_it() -> None:
+def test_restamped_record_keeps_its_waiters() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
@@ -95,7 +95,7 @@ def test_a_record_that_is_stamped_again_keeps_who_waits_for_it() -> None:
     assert pending.acknowledged(SLOT, b"k", A, 900) == ["w"]
 
 
-def test_readers_of_a_waiting_key_wait_and_others_do_not() -> None:
+def test_only_reads_of_a_pending_key_wait() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     assert pending.hold([(SLOT, b"k")], "r", 5.0, wrote=False)
@@ -103,7 +103,7 @@ def test_readers_of_a_waiting_key_wait_and_others_do_not() -> None:
     assert pending.acknowledged(SLOT, b"k", A, 100) == ["r"]
 
 
-def test_an_answer_about_several_keys_waits_for_all_of_them() -> None:
+def test_multi_key_reply_waits_for_all_keys() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     pending.write(SLOT, b"l", 101)
@@ -112,7 +112,7 @@ def test_an_answer_about_several_keys_waits_for_all_of_them() -> None:
     assert pending.acknowledged(SLOT, b"k", B, 100) == ["both"]
 
 
-def test_those_who_may_go_together_go_in_the_order_of_their_waiting() -> None:
+def test_waiters_are_released_in_arrival_order() -> None:
     pending = PendingWrites(ME)
     quorum = SlotQuorum((ME, A, B))
     quorum.level.add(ME)
@@ -126,7 +126,7 @@ def test_those_who_may_go_together_go_in_the_order_of_their_waiting() -> None:
     assert pending.recount(SLOT) == [0, 1, 2, 3, 4]
 
 
-def test_at_its_deadline_a_writer_hears_that_nothing_is_known_and_the_key_goes_on_waiting() -> None:
+def test_waiter_times_out_but_the_key_stays_pending() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
@@ -139,7 +139,7 @@ def test_at_its_deadline_a_writer_hears_that_nothing_is_known_and_the_key_goes_o
     assert pending.acknowledged(SLOT, b"k", A, 100) == ["later"]
 
 
-def test_those_who_gave_up_do_not_gather_at_a_key_that_finds_no_majority() -> None:
+def test_timed_out_waiters_do_not_accumulate() -> None:
     pending = pending_of((ME, A, B))
     pending.write(SLOT, b"k", 100)
     for number in range(1000):
@@ -148,7 +148,7 @@ def test_those_who_gave_up_do_not_gather_at_a_key_that_finds_no_majority() -> No
     assert len(pending._slots[SLOT][b"k"].waiting) <= 1
 
 
-def test_who_waits_for_a_slot_that_is_given_up_is_told_once() -> None:
+def test_closing_a_slot_fails_each_waiter_once() -> None:
     pending = pending_of((ME, A, B))
     pending.open(SLOT + 1, SlotQuorum((ME, A, B)))
     pending.write(SLOT, b"k", 100)
@@ -162,7 +162,7 @@ def test_who_waits_for_a_slot_that_is_given_up_is_told_once() -> None:
     assert pending.count == 0
 
 
-def test_at_the_bounds_no_more_commands_may_run() -> None:
+def test_is_full_at_the_key_or_waiter_limit() -> None:
     pending = PendingWrites(ME, keys_max=2, waiters_max=2)
     pending.open(SLOT, SlotQuorum((ME, A, B)))
     pending.write(SLOT, b"k", 100)
@@ -181,7 +181,7 @@ def test_more_than_half_is_a_majority(nodes: tuple[int, ...], enough: bool) -> N
     assert is_majority(nodes, (ME, A, B)) is enough
 
 
-def test_half_of_an_even_number_is_none() -> None:
+def test_exactly_half_is_not_a_majority() -> None:
     assert not is_majority((ME, A), (ME, A, B, C))
     quorum = SlotQuorum((ME, A, B, C))
     quorum.level.update((ME, A, B, C))
