@@ -1,4 +1,4 @@
-"""A RESP door without a node around it."""
+"""Standalone RESP client port, without a node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FULL = b"-ERR max number of clients reached\r\n"
 
 
 def client_factory(clock: Any = reactor, wall: Any = time.time, **limits: Any) -> ClientFactory:
-    """Return the factory of a door whose clients have these limits."""
+    """Return a client factory with the given client limits."""
     rng = random.Random(1)
     keyspace = Keyspace(origin=1, rng=rng)
     keyspace.advance(int(wall() * 1000))

@@ -28,6 +28,6 @@ def lean() -> EpollReactor:
 
 @pytest.fixture
 def logged() -> Iterator[Sequence[dict[str, Any]]]:
-    """The events that are logged meanwhile."""
+    """Capture the log events of the test."""
     with capturedLogs() as events:
         yield events

@@ -1,4 +1,4 @@
-"""Both sides' view of one link."""
+"""Builders for keys, auth providers and both sides of a link handshake."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def handshakes(
     reply: dict[str, Any] | None = None,
     certificate: CertificateIdentity | None = None,
 ) -> tuple[Handshake, Handshake]:
-    """Return the dialler's and the listener's view; a certificate is the dialler's, as the listener sees it."""
+    """Return the dialer's and the listener's handshake. `certificate` is the dialer's, as seen by the listener."""
     said = greeting(Hello, DIALLER_ID, key_id, 2 * seed, **(hello or {}))
     answered = greeting(HelloReply, LISTENER_ID, key_id, 2 * seed + 1, **(reply or {}))
     dialler = Handshake(

@@ -1,4 +1,4 @@
-"""What certificates decide: under ``mtls`` everything, under the other providers that they may not contradict Hello."""
+"""Peer certificate checks: `mtls` authenticates by certificate, other providers require it to match the Hello."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def refusal(judge: Any, certificate: CertificateIdentity | None = RIGHT, **chang
 
 
 @pytest.mark.parametrize("made", [NoAuthProvider(), MutualTLSProvider()])
-def test_they_have_the_interfaces_of_providers_that_prove_nothing(made: Any) -> None:
+def test_proofless_providers_implement_their_interfaces(made: Any) -> None:
     assert verifyObject(IAuthProvider, made)
     outcome = made.authenticate(handshakes(secure=True, certificate=RIGHT)[1])
     assert verifyObject(IAuthentication, outcome)
@@ -45,13 +45,13 @@ def test_they_have_the_interfaces_of_providers_that_prove_nothing(made: Any) -> 
     assert not made.proves
 
 
-def test_only_none_lets_base_peers_in() -> None:
+def test_only_provider_none_admits_base_peers() -> None:
     assert [(each.name, each.required) for each in PROVIDERS] == [("none", False), ("mtls", True), ("hmac", True)]
 
 
 @pytest.mark.parametrize("judge", PROVIDERS, ids=lambda each: each.name)
 class TestUnderEveryProvider:
-    def test_the_nodes_own_certificate_is_right(self, judge: Any) -> None:
+    def test_matching_certificate_is_accepted(self, judge: Any) -> None:
         judge.authenticate(handshakes(secure=True, certificate=RIGHT)[1])
 
     def test_a_certificate_of_another_node_is_refused(self, judge: Any) -> None:
@@ -60,7 +60,7 @@ class TestUnderEveryProvider:
     def test_a_certificate_of_another_cluster_is_refused(self, judge: Any) -> None:
         assert refusal(judge, CertificateIdentity(78, DIALLER_ID)) == "its certificate is for cluster 78, not 77"
 
-    def test_a_listeners_certificate_is_judged_by_its_own_hello(self, judge: Any) -> None:
+    def test_listener_certificate_is_checked_against_its_hello_reply(self, judge: Any) -> None:
         dialler, _ = handshakes(secure=True)
         with pytest.raises(AuthenticationError, match=r"^its certificate is node 5's, and it says that it is node 9$"):
             judge.authenticate(msgspec.structs.replace(dialler, certificate=RIGHT))
@@ -68,7 +68,7 @@ class TestUnderEveryProvider:
 
 @pytest.mark.parametrize("judge", [NoAuthProvider(), HMAC], ids=lambda each: each.name)
 @pytest.mark.parametrize("secure", [False, True])
-def test_where_certificates_do_not_decide_a_peer_needs_none(judge: Any, secure: bool) -> None:
+def test_certificate_is_optional_without_mtls(judge: Any, secure: bool) -> None:
     judge.authenticate(handshakes(secure=secure)[1])
 
 
@@ -89,13 +89,13 @@ def test_under_mtls_a_peer_needs_tls_and_a_certificate_that_names_a_node() -> No
         (77, 0, 78, 77, False),
         (0, 0, 77, 77, True),
         (0, 0, 78, 77, False),
-        # Nobody is a member of anything.
+        # Neither node belongs to a cluster.
         (0, 0, 0, 77, True),
-        # A certificate for no cluster is right for none.
+        # A certificate for cluster 0 is not a wildcard.
         (77, 77, 0, 0, False),
     ],
 )
-def test_the_certificates_cluster_is_each_cluster_that_is_known(
+def test_certificate_cluster_must_match_every_known_cluster_id(
     peers: int, own: int, set_up_for: int, certificates: int, right: bool
 ) -> None:
     _, listener = handshakes(
@@ -127,7 +127,7 @@ def test_the_certificates_cluster_is_each_cluster_that_is_known(
         ([x509.DNSName("billing"), x509.DNSName("admin")], ""),
     ],
 )
-def test_a_users_certificate_names_one_and_no_more(names: list[x509.GeneralName], user: str) -> None:
+def test_user_certificate_must_have_exactly_one_alternative_name(names: list[x509.GeneralName], user: str) -> None:
     private = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "common")])
     start = datetime(2026, 1, 1, tzinfo=UTC)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Wall:
-    """A clock that is set."""
+    """Manually set wall clock."""
 
     now = 1000.0
 
@@ -47,7 +47,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def logged() -> Iterator[Logged]:
-    """Return a function that returns what has been logged."""
+    """Return a function that lists the logged (level, text) pairs."""
     with capturedLogs() as events:
         yield lambda: [(event["log_level"], formatEvent(event)) for event in events]
 
@@ -56,7 +56,7 @@ def ids(file: KeyFile) -> list[str]:
     return [each.key_id for each in file.current()]
 
 
-def test_a_changed_file_is_read_again_after_a_second(path: Path, wall: Wall, logged: Logged) -> None:
+def test_changed_file_is_reloaded_after_a_second(path: Path, wall: Wall, logged: Logged) -> None:
     file = KeyFile(path, wall)
     add_key(path, key("b"))
     wall.now += 0.9
@@ -66,9 +66,7 @@ def test_a_changed_file_is_read_again_after_a_second(path: Path, wall: Wall, log
     assert logged() == [(LogLevel.info, f"read 2 keys again from {path}")]
 
 
-def test_the_file_is_looked_at_once_a_second_and_read_only_when_it_has_changed(
-    path: Path, wall: Wall, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_file_is_polled_once_a_second_and_read_only_if_changed(path: Path, wall: Wall, monkeypatch: pytest.MonkeyPatch) -> None:
     file = KeyFile(path, wall)
     looked, real = [0], keyfile._state
 
@@ -84,7 +82,7 @@ def test_the_file_is_looked_at_once_a_second_and_read_only_when_it_has_changed(
     assert looked == [3]
 
 
-def test_a_clock_that_is_set_back_does_not_keep_the_file_from_being_read(path: Path, wall: Wall) -> None:
+def test_clock_stepping_back_does_not_prevent_reload(path: Path, wall: Wall) -> None:
     file = KeyFile(path, wall)
     add_key(path, key("b"))
     wall.now -= 5000
@@ -110,7 +108,7 @@ def test_a_broken_file_is_logged_once_and_the_old_keys_stay(path: Path, wall: Wa
     assert ids(file) == ["a", "b"]
 
 
-def test_a_file_that_is_gone_is_logged_once_and_the_old_keys_stay(path: Path, wall: Wall, logged: Logged) -> None:
+def test_missing_file_is_logged_once_and_the_old_keys_stay(path: Path, wall: Wall, logged: Logged) -> None:
     file = KeyFile(path, wall)
     path.unlink()
     for _ in range(5):
@@ -123,9 +121,7 @@ def test_a_file_that_is_gone_is_logged_once_and_the_old_keys_stay(path: Path, wa
     assert ids(file) == ["b"]
 
 
-def test_a_change_is_not_missed_where_no_file_could_be_opened_just_then(
-    path: Path, wall: Wall, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reload_is_retried_after_emfile(path: Path, wall: Wall, monkeypatch: pytest.MonkeyPatch) -> None:
     file = KeyFile(path, wall)
     add_key(path, key("b"))
 
@@ -140,7 +136,7 @@ def test_a_change_is_not_missed_where_no_file_could_be_opened_just_then(
     assert ids(file) == ["a", "b"]
 
 
-def test_a_link_that_is_turned_to_another_file_is_a_change(path: Path, wall: Wall, tmp_path: Path) -> None:
+def test_retargeted_symlink_triggers_reload(path: Path, wall: Wall, tmp_path: Path) -> None:
     link = tmp_path / "link"
     link.symlink_to(path)
     file = KeyFile(link, wall)
@@ -153,13 +149,13 @@ def test_a_link_that_is_turned_to_another_file_is_a_change(path: Path, wall: Wal
 
 
 @pytest.mark.parametrize("mode", [0o604, 0o602, 0o666, 0o777])
-def test_a_file_that_anybody_can_use_is_refused(path: Path, wall: Wall, mode: int) -> None:
+def test_world_accessible_file_is_refused(path: Path, wall: Wall, mode: int) -> None:
     path.chmod(mode)
     with pytest.raises(ConfigurationError, match=f"^{path} can be used by anybody.*chmod 600 {path}$"):
         KeyFile(path, wall)
 
 
-def test_permissions_that_are_given_later_are_refused_too(path: Path, wall: Wall, logged: Logged) -> None:
+def test_permissions_are_checked_again_on_reload(path: Path, wall: Wall, logged: Logged) -> None:
     file = KeyFile(path, wall)
     path.chmod(0o644)
     wall.now += 1
@@ -168,7 +164,7 @@ def test_permissions_that_are_given_later_are_refused_too(path: Path, wall: Wall
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o660])
-def test_a_file_that_its_group_can_use_is_warned_of(path: Path, wall: Wall, mode: int, logged: Logged) -> None:
+def test_group_accessible_file_logs_a_warning(path: Path, wall: Wall, mode: int, logged: Logged) -> None:
     path.chmod(mode)
     assert ids(KeyFile(path, wall)) == ["a"]
     ((level, text),) = logged()
@@ -176,7 +172,7 @@ def test_a_file_that_its_group_can_use_is_warned_of(path: Path, wall: Wall, mode
     assert f"{path} can be used by its group" in text
 
 
-def test_what_is_no_readable_file_is_refused_at_once(tmp_path: Path, wall: Wall) -> None:
+def test_unreadable_or_special_file_is_refused_immediately(tmp_path: Path, wall: Wall) -> None:
     os.mkfifo(tmp_path / "pipe", 0o600)
     for name, told in {"": "is no file", "pipe": "is no file", "none": "is missing", "pipe/x": "cannot be read: Not a dir"}.items():
         with pytest.raises(ConfigurationError, match=told):
@@ -198,7 +194,7 @@ def test_a_file_that_is_too_long_is_refused(path: Path, monkeypatch: pytest.Monk
         read_keys(path)
 
 
-def test_no_descriptor_is_left_open(path: Path, tmp_path: Path) -> None:
+def test_no_file_descriptor_leaks(path: Path, tmp_path: Path) -> None:
     before = len(list(Path("/proc/self/fd").iterdir()))
     for each in (path, tmp_path):
         for _ in range(3):
@@ -208,7 +204,7 @@ def test_no_descriptor_is_left_open(path: Path, tmp_path: Path) -> None:
 
 
 class TestAdding:
-    def test_a_new_file_is_its_owners_alone_whatever_the_umask(self, tmp_path: Path) -> None:
+    def test_new_file_has_mode_600_regardless_of_umask(self, tmp_path: Path) -> None:
         old = os.umask(0)
         try:
             add_key(tmp_path / "new", key("a"))
@@ -217,7 +213,7 @@ class TestAdding:
         assert stat.S_IMODE((tmp_path / "new").stat().st_mode) == 0o600
 
     @pytest.mark.parametrize("before", [b"", b"# mine\n", b"# mine", b"# mine\n" + key_line(key("x")).rstrip()])
-    def test_what_stood_in_the_file_stays(self, tmp_path: Path, before: bytes) -> None:
+    def test_existing_content_and_mode_are_preserved(self, tmp_path: Path, before: bytes) -> None:
         path = tmp_path / "keys"
         path.touch(0o640)
         path.write_bytes(before)
@@ -226,18 +222,18 @@ class TestAdding:
         assert stat.S_IMODE(path.stat().st_mode) == 0o640
         assert [each.name for each in tmp_path.iterdir()] == ["keys"]
 
-    def test_a_broken_file_is_left_as_it_is(self, path: Path) -> None:
+    def test_broken_file_is_not_modified(self, path: Path) -> None:
         path.write_bytes(b"oops\n")
         with pytest.raises(ConfigurationError, match="line 1"):
             add_key(path, key("a"))
         assert path.read_bytes() == b"oops\n"
 
-    def test_an_id_that_is_taken_is_refused(self, path: Path) -> None:
+    def test_duplicate_id_is_refused(self, path: Path) -> None:
         with pytest.raises(ConfigurationError, match="has the id 'a' too"):
             add_key(path, key("a"))
         assert len(read_keys(path)[0]) == 1
 
-    def test_a_full_disk_leaves_the_old_file_and_nothing_beside_it(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_full_disk_keeps_the_old_file_and_leaves_no_temporary_file(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         def full(fd: int) -> None:
             raise OSError(28, "No space left on device")
 
@@ -247,7 +243,7 @@ class TestAdding:
         assert path.read_bytes() == key_line(key("a"))
         assert list(path.parent.iterdir()) == [path]
 
-    def test_it_is_on_disk_before_it_takes_the_old_ones_place(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_new_file_is_fsynced_before_the_rename(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         done: list[str] = []
         real = os.fsync
 
@@ -259,7 +255,7 @@ class TestAdding:
         add_key(path, key("b"))
         assert done == ["1", "directory"]
 
-    def test_the_file_behind_a_link_is_replaced_and_the_link_stays(self, path: Path, tmp_path: Path) -> None:
+    def test_symlink_target_is_replaced_and_the_symlink_stays(self, path: Path, tmp_path: Path) -> None:
         link = tmp_path / "link"
         link.symlink_to(path)
         add_key(link, key("b"))
@@ -267,7 +263,7 @@ class TestAdding:
         assert len(read_keys(path)[0]) == 2
 
     @pytest.mark.skipif(os.getuid() != 0, reason="only root can give files away")
-    def test_a_file_stays_its_owners(self, path: Path) -> None:
+    def test_ownership_is_preserved(self, path: Path) -> None:
         os.chown(path, 12345, 23456)
         add_key(path, key("b"))
         assert (path.stat().st_uid, path.stat().st_gid) == (12345, 23456)

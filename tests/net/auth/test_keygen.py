@@ -34,7 +34,7 @@ def only(path: Path) -> NodeCredential:
 
 
 def toml_of(output: str) -> str:
-    """Return the part of an output that goes into the configuration."""
+    """Return the TOML settings in the command's output."""
     return "\n".join(line for line in output.splitlines() if re.match(r"\[|\w+ = ", line))
 
 
@@ -48,7 +48,7 @@ def test_the_file_and_the_printed_settings_make_two_nodes_trust_each_other(tmp_p
     assert proofs[0].verify(proofs[1].proof)
 
 
-def test_a_new_file_has_one_shared_key_from_now_for_a_year_that_its_owner_alone_can_read(tmp_path: Path) -> None:
+def test_new_file_is_private_and_has_one_shared_key_valid_for_a_year(tmp_path: Path) -> None:
     before = int(time.time())
     output = run(tmp_path / "keys")
     credential = only(tmp_path / "keys")
@@ -67,14 +67,14 @@ def test_no_output_shows_a_key(tmp_path: Path) -> None:
         assert line.rpartition(' "')[2].strip('"}\n') not in shown
 
 
-def test_each_key_is_another(tmp_path: Path) -> None:
+def test_generated_keys_are_unique(tmp_path: Path) -> None:
     for _ in range(5):
         run(tmp_path / "keys")
     keys = list(read_keys(tmp_path / "keys")[0])
     assert len({each.key for each in keys}) == len({each.key_id for each in keys}) == 5
 
 
-def test_a_key_that_follows_others_begins_in_a_day_and_the_way_to_rotate_is_shown(tmp_path: Path) -> None:
+def test_second_key_starts_in_a_day_and_rotation_steps_are_printed(tmp_path: Path) -> None:
     run(tmp_path / "keys")
     before = int(time.time())
     output = run(tmp_path / "keys")
@@ -85,7 +85,7 @@ def test_a_key_that_follows_others_begins_in_a_day_and_the_way_to_rotate_is_show
 
 
 @pytest.mark.parametrize(("left", "begins"), [(1200, 600), (-600, 0), (DAY, DAY // 2), (10 * DAY, DAY)])
-def test_a_key_begins_while_the_one_that_it_follows_is_valid(tmp_path: Path, left: int, begins: int) -> None:
+def test_new_key_starts_before_the_previous_one_expires(tmp_path: Path, left: int, begins: int) -> None:
     now = int(time.time())
     add_key(tmp_path / "keys", key("old", valid_from=now - DAY, valid_to=now + left))
     run(tmp_path / "keys", "--id", "new")
@@ -94,7 +94,7 @@ def test_a_key_begins_while_the_one_that_it_follows_is_valid(tmp_path: Path, lef
     assert begins <= new.valid_from - now <= begins + 60
 
 
-def test_a_nodes_first_key_leaves_it_time_where_the_others_share_one(tmp_path: Path) -> None:
+def test_first_per_node_key_starts_in_a_day_if_a_shared_key_exists(tmp_path: Path) -> None:
     run(tmp_path / "keys")
     output = run(tmp_path / "keys", "--node", "7", "--id", "seven")
     seven = read_keys(tmp_path / "keys")[0].find("seven")
@@ -109,7 +109,7 @@ def test_a_nodes_first_key_leaves_it_time_where_the_others_share_one(tmp_path: P
     ("text", "seconds"),
     [("2027-01-01", 1_798_761_600), ("2027-01-01T00:00:00Z", 1_798_761_600), ("2027-01-01T02:00:30+02:00", 1_798_761_630)],
 )
-def test_begin_life_and_name_can_be_given(tmp_path: Path, text: str, seconds: int) -> None:
+def test_from_days_and_id_options(tmp_path: Path, text: str, seconds: int) -> None:
     run(tmp_path / "keys", "--from", text, "--days", "2", "--id", "mine")
     credential = only(tmp_path / "keys")
     assert (credential.key_id, credential.valid_from, credential.valid_to) == ("mine", seconds, seconds + 2 * DAY)
@@ -124,12 +124,12 @@ def test_begin_life_and_name_can_be_given(tmp_path: Path, text: str, seconds: in
         (("--from", "9999-12-01"), "between the years 1970 and 9999"),
     ],
 )
-def test_what_cannot_be_is_told_and_leaves_no_file(tmp_path: Path, options: tuple[str, ...], told: str) -> None:
+def test_invalid_option_is_reported_and_creates_no_file(tmp_path: Path, options: tuple[str, ...], told: str) -> None:
     assert told in run(tmp_path / "keys", *options, fails=True)
     assert not list(tmp_path.iterdir())
 
 
-def test_a_name_that_is_taken_and_a_broken_file_are_told(tmp_path: Path) -> None:
+def test_duplicate_id_and_broken_file_are_reported(tmp_path: Path) -> None:
     path = tmp_path / "keys"
     run(path, "--id", "a")
     assert "has the id 'a' too" in run(path, "--id", "a", fails=True)
@@ -139,12 +139,12 @@ def test_a_name_that_is_taken_and_a_broken_file_are_told(tmp_path: Path) -> None
     assert "cannot be written: File exists" in run(path / "keys", fails=True)
 
 
-def test_the_folder_is_made_too(tmp_path: Path) -> None:
+def test_parent_directories_are_created(tmp_path: Path) -> None:
     run(tmp_path / "none" / "yet" / "keys")
     assert (tmp_path / "none" / "yet" / "keys").exists()
 
 
-def test_comments_stay(tmp_path: Path) -> None:
+def test_comments_are_preserved(tmp_path: Path) -> None:
     path = tmp_path / "keys"
     path.touch(0o600)
     path.write_text("# of the cluster in Bern")

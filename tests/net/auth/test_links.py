@@ -1,4 +1,4 @@
-"""Keys between nodes that link, on a network of memory and a clock that is advanced."""
+"""Shared-key authentication between nodes on an in-memory network with a fake clock."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ SKEW = 20.0
 
 
 def lasting(key_id: str, begin: float, end: float, seed: int = 1) -> NodeCredential:
-    """Return a key that is valid so many seconds after the network's beginning."""
+    """Return a key valid from `begin` to `end`, in seconds since the network started."""
     return key(key_id, valid_from=EPOCH_SECONDS + begin, valid_to=EPOCH_SECONDS + end, seed=seed)
 
 
 def keyed(net: Network, number: int, keys: list[NodeCredential], join: tuple[Node, ...] = (), ahead: float = 0.0) -> Node:
-    """Return a node that holds keys, as they are in the list at any time, and whose clock is ahead by so many seconds."""
+    """Return a node that uses the live list `keys` and whose clock is `ahead` seconds fast."""
     node = net.node(number, join=join, ahead=ahead)
     node.peers.layers = [SigningFactory()]
     node.membership.provider = SharedKeyProvider(lambda: Keyring(keys), node.identity.node_id, node.wall, skew=SKEW)
@@ -62,7 +62,7 @@ def test_nodes_with_one_key_link_and_sign(net: Network) -> None:
         (lasting("a", 0, 1000, seed=2), "its proof is wrong"),
     ],
 )
-def test_a_wrong_key_is_refused_late_logged_and_counted_and_the_peer_hears_no_reason(
+def test_wrong_key_is_refused_after_a_delay_logged_and_counted_without_revealing_why(
     net: Network, others: NodeCredential, told: str
 ) -> None:
     one = keyed(net, 1, [lasting("a", 0, 1000)])
@@ -79,7 +79,7 @@ def test_a_wrong_key_is_refused_late_logged_and_counted_and_the_peer_hears_no_re
 
 
 @pytest.mark.parametrize("ahead", [-SKEW + 1, 0, SKEW - 1])
-def test_keys_rotate_while_nodes_write_and_no_link_is_missing_however_clocks_differ(net: Network, ahead: float) -> None:
+def test_key_rotation_under_writes_and_clock_skew_keeps_nodes_linked(net: Network, ahead: float) -> None:
     keys = [lasting("old", 0, 60)]
     one = keyed(net, 1, keys, ahead=ahead)
     two = keyed(net, 2, keys, (one,))
@@ -104,7 +104,7 @@ def test_keys_rotate_while_nodes_write_and_no_link_is_missing_however_clocks_dif
     assert not one.metrics.auth_failures + two.metrics.auth_failures
 
 
-def test_a_link_ends_with_its_key_where_none_follows(net: Network) -> None:
+def test_link_closes_when_its_last_key_expires(net: Network) -> None:
     keys = [lasting("only", 0, 60)]
     one = keyed(net, 1, keys)
     two = keyed(net, 2, keys, (one,))

@@ -25,7 +25,7 @@ def made(auth: str, tls: TLSSettings | None = None, plugins: Any = (), **securit
     return provider_named(settings, DIALLER_ID, lambda: NOW, plugins)
 
 
-def test_each_built_in_provider_is_made_by_its_name(tmp_path: Path) -> None:
+def test_built_in_providers_are_created_by_name(tmp_path: Path) -> None:
     for factory in built_in_factories():
         assert verifyObject(IAuthProviderFactory, factory)
     add_key(tmp_path / "keys", key())
@@ -36,7 +36,7 @@ def test_each_built_in_provider_is_made_by_its_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["none", "hmac", "mtls"])
-def test_the_cluster_that_the_node_is_set_up_for_is_the_one_of_its_peers_certificates(tmp_path: Path, name: str) -> None:
+def test_peer_certificate_must_match_the_configured_cluster_id(tmp_path: Path, name: str) -> None:
     add_key(tmp_path / "keys", key())
     security = SecuritySettings(auth=name, key_file=str(tmp_path / "keys"))
     settings = Settings(security=security, cluster_tls=TLS, cluster=ClusterSettings(id=CLUSTER + 1))
@@ -46,7 +46,7 @@ def test_the_cluster_that_the_node_is_set_up_for_is_the_one_of_its_peers_certifi
         provider_named(settings, LISTENER_ID, lambda: NOW).authenticate(listener)
 
 
-def test_hmac_is_made_of_the_settings(tmp_path: Path) -> None:
+def test_hmac_provider_uses_the_settings(tmp_path: Path) -> None:
     path = tmp_path / "keys"
     for credential in (key("other", 6), key("own", DIALLER_ID), key("coming", DIALLER_ID, NOW + 100, NOW + 200)):
         add_key(path, credential)
@@ -72,14 +72,12 @@ def test_hmac_is_made_of_the_settings(tmp_path: Path) -> None:
         ("htmac", None, {}, r"^security.auth = 'htmac' is unknown; known are: hmac, mtls, none; did you mean hmac\?$"),
     ],
 )
-def test_settings_that_do_not_suffice_are_told_with_what_to_do(
-    auth: str, tls: TLSSettings | None, security: dict[str, Any], told: str
-) -> None:
+def test_incomplete_settings_error_suggests_a_fix(auth: str, tls: TLSSettings | None, security: dict[str, Any], told: str) -> None:
     with pytest.raises(ConfigurationError, match=told):
         made(auth, tls, **security)
 
 
-def test_a_plug_ins_provider_is_made_by_its_name_and_does_not_take_a_built_in_ones() -> None:
+def test_plugin_provider_is_created_by_name_and_cannot_override_a_built_in() -> None:
     class Plugin:
         def __init__(self, name: str) -> None:
             self.name = name

@@ -1,4 +1,4 @@
-"""Users in a file, as people and editors write it."""
+"""Parsing, loading and saving the ACL users file."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def read(path: Path, data: bytes) -> dict[str, User]:
         b"\n# ours\n  User ada  ON >x ~a* +GET \n\tUSER bob\n",
     ],
 )
-def test_a_file_says_the_same_however_it_was_saved(tmp_path: Path, data: bytes) -> None:
+def test_encoding_line_endings_and_case_do_not_matter(tmp_path: Path, data: bytes) -> None:
     users = read(tmp_path / "users", data)
     assert users == read(tmp_path / "clean", CLEAN.encode())
     assert users["ada"].passwords == (hashed(b"x"),)
@@ -48,7 +48,7 @@ def test_a_file_says_the_same_however_it_was_saved(tmp_path: Path, data: bytes) 
         ("user u <hidden", "The password you are trying to remove from the user does not exist"),
     ],
 )
-def test_a_wrong_line_is_named_with_the_way_out_and_no_password(tmp_path: Path, line: str, fault: str) -> None:
+def test_bad_line_error_has_a_hint_and_no_password(tmp_path: Path, line: str, fault: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         read(tmp_path / "users", f"{CLEAN}\n{line}\nuser v +nothing\n".encode())
     first, second = str(caught.value).split(f"; {tmp_path}")
@@ -58,7 +58,7 @@ def test_a_wrong_line_is_named_with_the_way_out_and_no_password(tmp_path: Path, 
     assert second.startswith("/users:5: '+nothing'")
 
 
-def test_load_and_save_go_by_the_file(tmp_path: Path) -> None:
+def test_acl_load_and_save_use_the_file(tmp_path: Path) -> None:
     client = EngineClient()
     path = tmp_path / "users"
     client.server.users.file = UsersFile(str(path))

@@ -1,4 +1,4 @@
-"""Two ends of a link without a link: stacks that write frames, and read what the other wrote."""
+"""Pairs of frame layer stacks that exchange frames without a connection."""
 
 from __future__ import annotations
 
@@ -24,22 +24,22 @@ class End:
     """One end of a link.
 
     Args:
-        factories: its layers.
-        dialled: whether it dialled.
-        keys: d2l and l2d, or None.
-        capabilities: what both sides can do.
-        extended: of version 0x02.
-        max_frame: the longest payload, in bytes.
-        members: says whether the peer is one.
+        factories: its layer factories.
+        dialled: True for the dialer.
+        keys: the session keys (d2l, l2d), or None.
+        capabilities: the negotiated capabilities.
+        extended: use protocol version 0x02.
+        max_frame: maximum payload size in bytes.
+        members: returns whether the peer is a cluster member.
 
     Attributes:
-        clock: advance it.
-        written: the frames that it has sent, (type, payload) as on the wire.
-        came: what it has received.
-        batches: the same, as it was handed up.
-        pauses: how often reading is paused.
-        failures: the errors that came later.
-        on_came: called with what was handed up.
+        clock: fake clock, advanced by the test.
+        written: sent frames, as (type, payload) on the wire.
+        came: received frames.
+        batches: received frames, in the batches in which they were delivered.
+        pauses: number of outstanding read pauses.
+        failures: errors reported asynchronously.
+        on_came: called with each delivered batch.
     """
 
     def __init__(
@@ -84,13 +84,13 @@ class End:
         self.decoder.raw_version = self.version
 
     def send(self, *frames: tuple[int, bytes]) -> list[Any]:
-        """Send frames; return what that put on the wire."""
+        """Send frames and return their wire form."""
         before = len(self.written)
         self.stack.send(list(frames))
         return self.written[before:]
 
     def hear(self, frames: Iterable[tuple[int, bytes]], chunk: int = 0) -> None:
-        """Read frames that the other has written, as bytes in chunks of so many."""
+        """Receive the peer's frames, in reads of `chunk` bytes."""
         data = b"".join(frame(self.version, *each) for each in frames)
         step = chunk or max(1, len(data))
         for at in range(0, len(data), step):

@@ -1,4 +1,4 @@
-"""The compression layer (wire-protocol.md, section 3): what it saves, and what it refuses."""
+"""Compression layer (wire-protocol.md, section 3): savings and rejection of invalid input."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def unsigned_pair(codec: Codec = Codec.ZSTD, **options: Any) -> tuple[End, End]:
 
 
 def compressed(codec: int, raw_length: int, data: bytes, message_type: int = REPLICATE) -> tuple[int, bytes]:
-    """Return a frame that says of itself what it likes."""
+    """Return a compressed frame with an arbitrary declared codec and length."""
     return message_type, bytes((COMPRESSED,)) + struct.pack(">BI", codec, raw_length) + data
 
 
-def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
+def test_layer_and_factory_implement_their_interfaces() -> None:
     factory = CompressionFactory(Codec.LZ4)
     verifyObject(IFrameLayerFactory, factory)
     layer = factory.layer(End([]).view)
@@ -51,7 +51,7 @@ def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_the_field_is_where_the_specification_has_it(codec: Codec) -> None:
+def test_compression_field_position_matches_the_specification(codec: Codec) -> None:
     dialler, listener = unsigned_pair(codec)
     head = bytes.fromhex(
         "9d"  # CORRELATED, STREAM, STAMPED, TRACED, MORE
@@ -88,7 +88,7 @@ def test_every_extension_survives_compression_and_signing(codec: Codec, extensio
     listener.hear([(REPLICATE, sent)])
     assert listener.came == [(REPLICATE, payload)]
     assert decode_extended(listener.came[0][1], 1 * MIB) == (extension, body)
-    # What a capture shows of the same frame, unsigned and inflated by the decoder.
+    # The same frame, unsigned, as the decoder decompresses it from a capture.
     ((_, captured),) = End([CompressionFactory(codec, threshold=64)], keys=None).send((REPLICATE, payload))
     shown, inflated = decode_extended(captured, 1 * MIB)
     assert inflated == body
@@ -99,7 +99,7 @@ def test_every_extension_survives_compression_and_signing(codec: Codec, extensio
     st.lists(st.tuples(st.sampled_from([0x20, 0x32, 0x50, 0xFF]), extensions, st.integers(0, 3000)), max_size=8),
     st.integers(1, 5000),
 )
-def test_runs_of_long_and_short_frames_come_back_in_order(rows: list[tuple[int, Extension, int]], chunk: int) -> None:
+def test_mixed_long_and_short_frames_round_trip_in_order(rows: list[tuple[int, Extension, int]], chunk: int) -> None:
     dialler, listener = pair(SigningFactory(), CompressionFactory(Codec.LZ4))
     frames = [(message_type, encode_extension(extension, TEXT[:size])) for message_type, extension, size in rows]
     dialler.send(*frames)
@@ -119,7 +119,7 @@ def test_each_side_may_send_with_a_codec_of_its_own(codec: Codec, other: Codec) 
     assert listener.written[0][1][1] == other
 
 
-def test_the_senders_own_list_stays_as_it_is() -> None:
+def test_send_does_not_modify_the_callers_list() -> None:
     dialler, _ = unsigned_pair()
     frames = [(REPLICATE, b"\0" + TEXT)]
     dialler.stack.send(frames)
@@ -128,13 +128,13 @@ def test_the_senders_own_list_stays_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_json_becomes_a_third_or_less(codec: Codec) -> None:
+def test_json_compresses_to_a_third_or_less(codec: Codec) -> None:
     dialler, _ = unsigned_pair(codec)
     ((_, payload),) = dialler.send((REPLICATE, b"\0" + TEXT[: 64 * KIB]))
     assert len(payload) * 3 <= 64 * KIB
 
 
-def test_a_body_is_compressed_only_where_it_exceeds_the_threshold_and_shrinks() -> None:
+def test_body_is_compressed_only_if_it_exceeds_the_threshold_and_shrinks() -> None:
     dialler, _ = unsigned_pair(threshold=1024)
     head = encode_extension(Extension(exchange=1, stamp=5), b"")
     short, long = (REPLICATE, head + TEXT[:1024]), (REPLICATE, head + TEXT[:1025])
@@ -145,7 +145,7 @@ def test_a_body_is_compressed_only_where_it_exceeds_the_threshold_and_shrinks() 
     assert len(written[1][1]) < 1025
 
 
-def test_what_the_peer_would_refuse_as_a_bomb_is_sent_as_it_is() -> None:
+def test_body_over_the_ratio_limit_is_sent_uncompressed() -> None:
     dialler, listener = unsigned_pair(ratio_max=200)
     frames = [(REPLICATE, b"\0" + bytes(MIB)), (REPLICATE, b"\0" + TEXT)]
     written = dialler.send(*frames)
@@ -157,7 +157,7 @@ def test_what_the_peer_would_refuse_as_a_bomb_is_sent_as_it_is() -> None:
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("raw_length", [0xFFFFFFFF, 50 * MIB, 16 * MIB + 1])
-def test_a_body_that_says_it_exceeds_the_frame_limit_is_refused_before_it_inflates(codec: Codec, raw_length: int) -> None:
+def test_declared_size_over_the_frame_limit_is_refused_before_decompression(codec: Codec, raw_length: int) -> None:
     _, listener = unsigned_pair(codec, ratio_max=1 << 40)
     listener = End([CompressionFactory(codec, ratio_max=1 << 40)], keys=None, dialled=False, max_frame=16 * MIB)
     bomb = compress(codec, bytes(50 * MIB))
@@ -170,7 +170,7 @@ def test_a_body_that_says_it_exceeds_the_frame_limit_is_refused_before_it_inflat
     assert listener.came == []
 
 
-def test_the_limit_is_that_of_the_type() -> None:
+def test_size_limit_depends_on_the_message_type() -> None:
     _, listener = unsigned_pair()
     body = TEXT[: SMALL_FRAME_BYTES + 1]
     listener.hear([compressed(Codec.ZSTD, len(body), compress(Codec.ZSTD, body), REPLICATE)])
@@ -181,7 +181,7 @@ def test_the_limit_is_that_of_the_type() -> None:
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("claimed", [100, 8 * MIB - 1, 8 * MIB + 1, 12 * MIB])
-def test_a_bomb_that_lies_about_its_size_is_refused_and_bounded_by_what_it_said(codec: Codec, claimed: int) -> None:
+def test_bomb_with_false_size_is_refused_and_allocation_is_limited_by_the_declared_size(codec: Codec, claimed: int) -> None:
     _, listener = unsigned_pair(codec, ratio_max=1 << 40)
     bomb = compress(codec, bytes(8 * MIB))
     tracemalloc.start()
@@ -194,7 +194,7 @@ def test_a_bomb_that_lies_about_its_size_is_refused_and_bounded_by_what_it_said(
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_the_ratio_is_bounded(codec: Codec) -> None:
+def test_compression_ratio_is_limited(codec: Codec) -> None:
     bomb = compress(codec, bytes(MIB))
     frame = compressed(codec, MIB, bomb)
     ratio = MIB / len(bomb)
@@ -206,7 +206,7 @@ def test_the_ratio_is_bounded(codec: Codec) -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_a_body_is_one_whole_frame_of_its_codec_and_nothing_else(codec: Codec) -> None:
+def test_body_must_be_exactly_one_codec_frame(codec: Codec) -> None:
     body = TEXT[:3000]
     good = compress(codec, body)
     other = compress(Codec(3 - codec), body)
@@ -223,14 +223,14 @@ def test_a_body_is_one_whole_frame_of_its_codec_and_nothing_else(codec: Codec) -
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_nothing_does_not_compress(codec: Codec) -> None:
+def test_empty_compressed_body_is_refused(codec: Codec) -> None:
     _, listener = unsigned_pair(codec)
     for data in (b"", compress(codec, b""), compress(codec, b"") + b"junk"):
         with pytest.raises(MalformedMessageError, match="no bytes"):
             listener.hear([compressed(codec, 0, data)])
 
 
-def test_a_zstd_frame_may_leave_its_size_out_but_not_ask_for_much_memory() -> None:
+def test_zstd_frame_may_omit_its_size_but_not_use_a_large_window() -> None:
     _, listener = unsigned_pair()
     silent = zstandard.ZstdCompressor(write_content_size=False).compress(TEXT)
     listener.hear([compressed(Codec.ZSTD, len(TEXT), silent)])
@@ -246,7 +246,7 @@ def test_a_zstd_frame_may_leave_its_size_out_but_not_ask_for_much_memory() -> No
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_an_inflater_works_on_after_a_fault(codec: Codec) -> None:
+def test_inflater_is_reusable_after_an_error(codec: Codec) -> None:
     inflater = Inflater()
     good = compress(codec, TEXT)
     for bad in (good[:-3], good[:10], b"\0" * 50, good + good):
@@ -256,7 +256,7 @@ def test_an_inflater_works_on_after_a_fault(codec: Codec) -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_the_frames_before_a_bad_one_have_been_handed_up(codec: Codec) -> None:
+def test_frames_before_a_bad_one_are_delivered(codec: Codec) -> None:
     dialler, listener = unsigned_pair(codec)
     frames = [(HEARTBEAT, b"\0short"), (REPLICATE, b"\0" + TEXT), (REPLICATE, b"\1\0\0\0\1" + TEXT[:2000])]
     written = dialler.send(*frames)
@@ -265,7 +265,7 @@ def test_the_frames_before_a_bad_one_have_been_handed_up(codec: Codec) -> None:
     assert listener.came == frames
 
 
-def test_what_inflates_to_much_is_handed_up_in_pieces() -> None:
+def test_large_decompressed_output_is_delivered_in_batches() -> None:
     dialler, listener = unsigned_pair()
     large = TEXT * (INFLATED_BATCH_BYTES // 2 // len(TEXT))
     frames = [(REPLICATE, b"\0" + large + bytes((number,))) for number in range(20)]
@@ -275,14 +275,14 @@ def test_what_inflates_to_much_is_handed_up_in_pieces() -> None:
     listener.hear(written)
     assert listener.came == frames
     assert max(sizes) <= INFLATED_BATCH_BYTES + len(large)
-    # A fault behind the first pieces takes nothing away from them, and hands nothing up twice.
+    # An error after the first batches neither loses nor duplicates frames.
     _, listener = unsigned_pair()
     with pytest.raises(MalformedMessageError):
         listener.hear([*written, compressed(Codec.ZSTD, 100, b"bad")])
     assert listener.came == frames
 
 
-def test_an_error_from_above_is_no_reason_to_hand_up_again() -> None:
+def test_upper_layer_error_does_not_redeliver_frames() -> None:
     dialler, listener = unsigned_pair()
     frames = [(REPLICATE, b"\0" + TEXT * 30), (REPLICATE, b"\0" + TEXT)]
 
@@ -296,14 +296,14 @@ def test_an_error_from_above_is_no_reason_to_hand_up_again() -> None:
 
 
 @given(st.binary(min_size=0, max_size=80), st.integers(0, 255), st.sampled_from(CODECS))
-def test_any_payload_comes_up_inflated_or_is_malformed(payload: bytes, message_type: int, codec: Codec) -> None:
+def test_any_payload_is_decompressed_or_refused_as_malformed(payload: bytes, message_type: int, codec: Codec) -> None:
     _, listener = unsigned_pair(codec)
     with contextlib.suppress(MalformedMessageError):
         listener.hear([(message_type, payload), (message_type, bytes((0x20,)) + payload)])
     assert all(not payload or not payload[0] & COMPRESSED for _, payload in listener.came)
 
 
-def test_an_extension_that_is_cut_off_is_refused() -> None:
+def test_truncated_extension_is_refused() -> None:
     extension = Extension(
         exchange=7,
         stream=3,
@@ -320,7 +320,7 @@ def test_an_extension_that_is_cut_off_is_refused() -> None:
         assert listener.came == []
 
 
-def test_a_signed_frame_is_refused_where_there_are_no_keys() -> None:
+def test_signed_frame_is_refused_without_session_keys() -> None:
     _, listener = unsigned_pair()
     good = compress(Codec.ZSTD, TEXT)
     payload = bytes((0x60,)) + struct.pack(">BI", Codec.ZSTD, len(TEXT)) + good + bytes(16)
@@ -328,7 +328,7 @@ def test_a_signed_frame_is_refused_where_there_are_no_keys() -> None:
         listener.hear([(REPLICATE, payload)])
 
 
-def test_there_is_a_layer_only_where_both_sides_have_it() -> None:
+def test_layer_requires_the_capability_on_both_sides() -> None:
     factory = CompressionFactory(Codec.ZSTD)
     assert factory.layer(End([], capabilities=int(Capability.SIGNING)).view) is None
     assert factory.layer(End([], extended=False).view) is None

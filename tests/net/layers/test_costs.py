@@ -1,4 +1,4 @@
-"""What frames cost, and what an operator may write about it."""
+"""Rate-limit token costs per frame type, and the `rate.costs` setting."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Ask(Message, frozen=True):
 
 
 class Tell(Message, frozen=True):
-    """Its answer."""
+    """Response to `Ask`."""
 
     TYPE: ClassVar[int] = 0x91
 
@@ -33,13 +33,13 @@ def table(*entries: str, burst: int = 10_000) -> CostTable:
     return cost_table(entries, Schema((Ask, Tell), extends=SCHEMA), burst)
 
 
-def test_the_costs_are_the_seeds() -> None:
+def test_default_costs() -> None:
     costs = table().stranger.tokens
     assert [costs[each] for each in (0x32, 0x10, 0x11, 0x12, 0x20, 0x30, 0x41, 0x90)] == [1, 5, 5, 10, 3, 3, 3, 3]
     assert table().member.tokens[0x20] == 3
 
 
-def test_raft_is_free_for_members_and_goes_ahead() -> None:
+def test_raft_is_free_for_members_and_bypasses_the_queue() -> None:
     for costs in (table("AppendEntries=9").member, table().base_member):
         for message_type in range(0x10, 0x1D):
             assert costs.tokens[message_type] == 0
@@ -49,7 +49,7 @@ def test_raft_is_free_for_members_and_goes_ahead() -> None:
         assert 0x12 not in costs.overtaking
 
 
-def test_what_is_for_the_link_itself_is_free_and_what_ends_something_keeps_its_place() -> None:
+def test_link_control_frames_are_free_and_closing_frames_stay_ordered() -> None:
     tables = table()
     for costs in (tables.member, tables.stranger, tables.base_member, tables.base_stranger):
         assert not any(costs.tokens[each] for each in (*range(8), 0xFF))
@@ -57,7 +57,7 @@ def test_what_is_for_the_link_itself_is_free_and_what_ends_something_keeps_its_p
         assert not costs.overtaking & {0x01, 0x02, 0x03, 0x04, 0x05, 0x07}
 
 
-def test_a_base_peers_answers_are_free_by_their_type_plug_ins_included() -> None:
+def test_base_peer_responses_are_free_including_plugin_types() -> None:
     tables = table()
     for message_type in (0x21, 0x31, 0x33, 0x40, 0x91):
         for costs in (tables.base_member, tables.base_stranger):
@@ -72,7 +72,7 @@ def test_entries_change_costs_by_name_or_type() -> None:
     assert 0x90 not in table("Ask=0").member.overtaking
 
 
-def test_nothing_costs_more_than_can_be_saved_up() -> None:
+def test_cost_is_capped_at_the_burst() -> None:
     assert table(burst=2).stranger.tokens[0x12] == 2
     assert table(burst=2).stranger.tokens[0x32] == 1
 
@@ -104,14 +104,14 @@ def test_nothing_costs_more_than_can_be_saved_up() -> None:
         ("KeepAlive=1", "always free"),
     ],
 )
-def test_an_entry_that_is_no_cost_is_named(entry: str, reason: str) -> None:
+def test_invalid_entry_is_named_in_the_error(entry: str, reason: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         table("ReplicateData=2", entry)
     assert f"rate.costs: {entry!r}" in str(raised.value)
     assert reason in str(raised.value)
 
 
-def test_two_entries_of_one_type_are_named_both() -> None:
+def test_duplicate_type_error_names_both_entries() -> None:
     with pytest.raises(ConfigurationError) as raised:
         table("Heartbeat=1", "0x32=2")
     assert "'Heartbeat=1'" in str(raised.value)

@@ -1,4 +1,4 @@
-"""The built-in layers in real links: pauses are the transport's, refusals are answers."""
+"""Built-in layers on real links: pausing the transport and responding to rejected frames."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TEXT = b'{"name": "value"}, ' * 500
 
 
 class Keyed:
-    """An authentication that has made keys."""
+    """Authentication result with session keys."""
 
     proof = b""
     expires = inf
@@ -41,7 +41,7 @@ class Keyed:
 
 
 class KeyedProvider(NoAuthProvider):
-    """Trusts everybody, and signs."""
+    """Provider that accepts every peer and supplies signing keys."""
 
     def authenticate(self, handshake: Any) -> Any:
         return Keyed(dialled=handshake.dialled)
@@ -60,7 +60,7 @@ def factory(clock: Clock, *overrides: str, node_id: int = 1) -> PeerFactory:
 
 
 def pump(clock: Clock, *ends: tuple[PeerLink, Wire]) -> bytes:
-    """Carry bytes between two links until there are none, but none to a link that does not read; return the dialler's."""
+    """Move bytes between two links until idle, skipping a paused link. Return the bytes the dialer sent."""
     (first, first_wire), (second, second_wire) = ends
     carried = b""
     moved = True
@@ -88,7 +88,7 @@ def joined(clock: Clock, *overrides: str) -> tuple[tuple[PeerLink, Wire], tuple[
     return dialler, listener
 
 
-def test_a_base_peer_over_the_limit_is_read_again_when_it_can_pay() -> None:
+def test_rate_limited_base_peer_resumes_when_tokens_are_available() -> None:
     clock = Clock()
     link, wire = linked(factory(clock, "rate.per_second=3", "rate.burst=6"))
     link.dataReceived(beat(1))
@@ -104,7 +104,7 @@ def test_a_base_peer_over_the_limit_is_read_again_when_it_can_pay() -> None:
     assert link.factory.metrics.rate_limited == 3
 
 
-def test_a_base_peer_over_the_limit_is_told_to_retry_later() -> None:
+def test_rate_limited_base_peer_gets_retry_later() -> None:
     link, wire = linked(factory(Clock(), "rate.per_second=3", "rate.burst=3", "rate.policy=reject"))
     link.dataReceived(beat(1))
     link.dataReceived(b"".join((write(b"a"), write(b"b"), HashRingQuery(1).encode_frame())))
@@ -156,7 +156,7 @@ def test_a_request_over_the_limit_is_refused_and_the_link_stays() -> None:
 
 
 @pytest.mark.parametrize("side", [0, 1])
-def test_a_changed_frame_ends_the_link_and_is_never_handled(side: int) -> None:
+def test_tampered_frame_closes_the_link_and_is_never_handled(side: int) -> None:
     clock = Clock()
     ends = joined(clock)
     link, wire = ends[side]
@@ -189,7 +189,7 @@ def test_a_peer_that_cannot_sign_gets_no_link() -> None:
     assert not listener[0].usable
 
 
-def test_the_layers_end_with_the_link() -> None:
+def test_layers_are_closed_with_the_link() -> None:
     clock = Clock()
     link, _ = linked(factory(clock, "rate.per_second=1", "rate.burst=3"))
     link.dataReceived(beat(1))

@@ -1,4 +1,4 @@
-"""The rate limit of a link: what waits, what is refused, and what neither befalls."""
+"""Per-link rate limit: the pause and reject policies, and exempt frames."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ JOIN, WRITE, BEAT, RAFT, GOODBYE, RESET, WINDOW, ALIVE, ERROR = 0x30, 0x20, 0x32
 
 
 class Limited(End):
-    """An end whose frames are read straight off the wire; ``at`` has when each was handed up, in nanoseconds."""
+    """Link end with only the rate layer. `at` records each frame's delivery time in nanoseconds."""
 
     def __init__(
         self, per_second: float, burst: int, policy: str = "pause", *, costs: tuple[str, ...] = (), **options: Any
@@ -39,7 +39,7 @@ class Limited(End):
         self.on_came = lambda frames: self.at.extend([round(self.clock.seconds() * NANOSECONDS)] * len(frames))
 
     def run_until(self, seconds: float) -> None:
-        """Advance the clock from call to call, so that each sees the time at which it was due."""
+        """Advance the clock one timer at a time, so that each timer sees its own due time."""
         while (calls := self.clock.getDelayedCalls()) and (due := min(call.getTime() for call in calls)) <= seconds:
             self.clock.rightNow = due
             self.clock.advance(0)
@@ -54,7 +54,7 @@ def writes(count: int, first: int = 0) -> list[Frame]:
     return [write(first + number) for number in range(count)]
 
 
-def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
+def test_layer_and_factory_implement_their_interfaces() -> None:
     for policy in ("pause", "reject"):
         factory = RateFactory(1.0, policy=policy, count=lambda count: None)
         verifyObject(IFrameLayerFactory, factory)
@@ -64,7 +64,7 @@ def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
 
 
 @pytest.mark.parametrize("per_second", [0.0, -1.0, inf, -inf, nan])
-def test_a_rate_that_is_none_is_refused(per_second: float) -> None:
+def test_invalid_rate_settings_are_refused(per_second: float) -> None:
     with pytest.raises(ConfigurationError, match=r"rate\.per_second"):
         RateFactory(per_second, count=lambda count: None)
     with pytest.raises(ConfigurationError, match=r"rate\.policy"):
@@ -74,7 +74,7 @@ def test_a_rate_that_is_none_is_refused(per_second: float) -> None:
 
 
 @pytest.mark.parametrize("policy", ["pause", "reject"])
-def test_within_the_limit_nothing_happens(policy: str) -> None:
+def test_frames_within_the_limit_pass_unchanged(policy: str) -> None:
     end = Limited(30.0, 30, policy)
     answers = [(0x21, reply_head(number)) for number in range(40)]
     frames = [*writes(9), *answers, (BEAT, request_head(5)), (BEAT, request_head(6)), (BEAT, request_head(7))]
@@ -89,7 +89,7 @@ def test_within_the_limit_nothing_happens(policy: str) -> None:
 # Pause
 
 
-def test_over_the_limit_reading_pauses_until_the_moment_when_there_are_tokens() -> None:
+def test_reading_pauses_over_the_limit_until_tokens_are_available() -> None:
     end = Limited(10.0, 6)
     frames = writes(4)
     end.hear(frames)
@@ -113,7 +113,7 @@ reads = st.lists(
 
 
 @given(st.sampled_from([1.0, 7.0, 2.5, 30.0, 1000.0]), st.integers(3, 12), reads)
-def test_nothing_is_lost_order_is_kept_and_each_frame_goes_on_as_early_as_it_may(
+def test_frames_are_delivered_in_order_without_loss_as_early_as_allowed(
     per_second: float, burst: int, reads: list[tuple[int, list[int]]]
 ) -> None:
     end = Limited(per_second, burst)
@@ -151,19 +151,19 @@ def test_nothing_is_lost_order_is_kept_and_each_frame_goes_on_as_early_as_it_may
     assert end.pauses == 0
 
 
-def test_raft_of_a_member_overtakes_what_waits() -> None:
+def test_member_raft_frames_bypass_the_queue() -> None:
     end = Limited(1.0, 3)
     raft = [(message_type, request_head(message_type)) for message_type in range(0x10, 0x1D)]
     end.hear([write(1), raft[0], write(2), *raft[1:5], write(3)])
     assert end.came == [write(1), *raft[:5]]
-    # What was still read behaves the same.
+    # The same holds for frames read after the pause.
     end.hear([write(4), *raft[5:]])
     assert end.came == [write(1), *raft]
     end.run_until(20)
     assert end.came[14:] == [write(2), write(3), write(4)]
 
 
-def test_raft_of_a_stranger_is_limited_like_all_else() -> None:
+def test_non_member_raft_frames_are_rate_limited() -> None:
     member = False
     end = Limited(1.0, 10, members=lambda: member)
     vote, append = (0x10, request_head(1)), (0x12, request_head(2))
@@ -176,14 +176,14 @@ def test_raft_of_a_stranger_is_limited_like_all_else() -> None:
     assert end.came == [vote] + [append] * 21
 
 
-def test_answers_errors_and_credit_overtake_what_waits() -> None:
+def test_responses_errors_and_credit_bypass_the_queue() -> None:
     end = Limited(1.0, 3)
     ahead = [(0x21, reply_head(1) + bytes(8)), (0x90, reply_head(2)), (ERROR, b"\0e"), (WINDOW, b"\0w"), (ALIVE, b"\0")]
     end.hear([write(1), write(2), *ahead, write(3)])
     assert end.came == [write(1), *ahead]
 
 
-def test_an_answer_of_a_base_peer_is_told_by_its_type() -> None:
+def test_base_peer_response_is_recognized_by_its_type() -> None:
     end = Limited(1.0, 3, extended=False)
     # In version 0x01 the first byte of a payload is no flag.
     asked, again = (WRITE, b"\2" + bytes(30)), (WRITE, b"\2again" + bytes(30))
@@ -194,13 +194,13 @@ def test_an_answer_of_a_base_peer_is_told_by_its_type() -> None:
     assert end.came == [asked, *ahead, again]
 
 
-def test_an_answer_without_its_flag_is_no_answer_to_an_extended_peer() -> None:
+def test_extended_peer_response_requires_the_reply_flag() -> None:
     end = Limited(1.0, 3)
     end.hear([write(1), (0x40, b"\0" + bytes(15))])
     assert end.came == [write(1)]
 
 
-def test_the_end_of_a_link_or_stream_is_free_and_never_overtakes() -> None:
+def test_goodbye_and_reset_are_free_and_stay_ordered() -> None:
     end = Limited(1.0, 3)
     ends = [(GOODBYE, b"\0bye"), (RESET, b"\0end")]
     end.hear([*ends, write(1), *ends, write(2), *ends])
@@ -209,7 +209,7 @@ def test_the_end_of_a_link_or_stream_is_free_and_never_overtakes() -> None:
     assert end.came == [*ends, write(1), *ends, write(2), *ends]
 
 
-def test_what_was_read_before_the_pause_took_effect_waits_too() -> None:
+def test_frames_read_before_the_pause_takes_effect_are_queued() -> None:
     end = Limited(3.0, 3)
     end.hear(writes(3))
     end.hear(writes(2, 3))
@@ -221,7 +221,7 @@ def test_what_was_read_before_the_pause_took_effect_waits_too() -> None:
     assert end.at == [0, *(second * NANOSECONDS for second in range(1, 5))]
 
 
-def test_a_link_that_was_over_the_limit_may_be_so_again() -> None:
+def test_link_can_be_paused_repeatedly() -> None:
     end = Limited(3.0, 3)
     for round_ in range(3):
         end.hear(writes(2, 2 * round_))
@@ -230,7 +230,7 @@ def test_a_link_that_was_over_the_limit_may_be_so_again() -> None:
     assert (end.pauses, end.pauses_ever) == (0, 3)
 
 
-def test_a_timer_that_comes_too_early_is_set_again() -> None:
+def test_early_timer_is_rescheduled() -> None:
     end = Limited(1.0, 3)
     end.hear(writes(2))
     (call,) = end.clock.getDelayedCalls()
@@ -244,7 +244,7 @@ def test_a_timer_that_comes_too_early_is_set_again() -> None:
     assert end.pauses == 0
 
 
-def test_close_cancels_what_was_scheduled() -> None:
+def test_close_cancels_the_timer() -> None:
     end = Limited(1.0, 3)
     end.hear(writes(9))
     assert len(end.clock.getDelayedCalls()) == 1
@@ -256,7 +256,7 @@ def test_close_cancels_what_was_scheduled() -> None:
     end.stack.close()
 
 
-def test_nothing_is_scheduled_where_what_is_handed_up_ends_the_link() -> None:
+def test_no_timer_is_set_if_a_delivered_frame_closes_the_link() -> None:
     for seconds in (0.0, 3.0):
         end = Limited(1.0, 3)
         if seconds:
@@ -269,7 +269,7 @@ def test_nothing_is_scheduled_where_what_is_handed_up_ends_the_link() -> None:
         assert end.clock.getDelayedCalls() == []
 
 
-def test_an_error_from_above_ends_the_link_also_where_it_comes_late() -> None:
+def test_upper_layer_error_in_delayed_delivery_fails_the_link() -> None:
     end = Limited(1.0, 3)
     end.hear(writes(2))
     error = MalformedMessageError("from a layer above")
@@ -281,7 +281,7 @@ def test_an_error_from_above_ends_the_link_also_where_it_comes_late() -> None:
     end.run_until(3)
     assert end.failures == [error]
     assert end.pauses == 0
-    # A bug above is for the log; what waits goes on.
+    # A bug in an upper layer propagates to the log; queued frames stay scheduled.
     end.hear(writes(3))
     error = KeyError("a layer's own bug")  # type: ignore[assignment]
     with pytest.raises(KeyError):
@@ -289,7 +289,7 @@ def test_an_error_from_above_ends_the_link_also_where_it_comes_late() -> None:
     assert len(end.clock.getDelayedCalls()) == end.pauses == 1
 
 
-def test_an_error_from_above_leaves_what_waits_scheduled() -> None:
+def test_upper_layer_error_leaves_queued_frames_scheduled() -> None:
     end = Limited(1.0, 3)
 
     def fault(frames: list[Any]) -> None:
@@ -304,7 +304,7 @@ def test_an_error_from_above_leaves_what_waits_scheduled() -> None:
 # Reject
 
 
-def test_over_the_limit_frames_are_refused_in_their_place_with_word_of_when_to_come_again() -> None:
+def test_frames_over_the_limit_are_rejected_in_order_with_retry_after() -> None:
     end = Limited(10.0, 7, "reject")
     raft = (RAFT, request_head(9))
     beat = (BEAT, request_head(8))
@@ -313,7 +313,7 @@ def test_over_the_limit_frames_are_refused_in_their_place_with_word_of_when_to_c
     assert [first, second, also, last] == [write(0), write(1), beat, raft]
     assert refused.frame == write(2)
     assert refused.code == ErrorCode.RATE_LIMITED
-    # One token of three was there at first, none when the heartbeat had taken it.
+    # The first rejected write found 1 of its 3 tokens; the second found none, because the heartbeat took it.
     assert refused.retry_after_ms == 200
     assert (too_late.frame, too_late.retry_after_ms) == (write(4), 300)
     assert end.counted == [2]
@@ -322,7 +322,7 @@ def test_over_the_limit_frames_are_refused_in_their_place_with_word_of_when_to_c
 
 
 @given(st.sampled_from([0.7, 3.0, 10.0]), st.integers(1, 10))
-def test_who_comes_again_when_it_was_told_to_is_served(per_second: float, burst: int) -> None:
+def test_retry_after_the_advertised_delay_succeeds(per_second: float, burst: int) -> None:
     end = Limited(per_second, burst, "reject")
     end.hear(writes(12))
     refused = end.came[-1]
@@ -333,7 +333,7 @@ def test_who_comes_again_when_it_was_told_to_is_served(per_second: float, burst:
     assert isinstance(end.came[-1], RefusedFrame)
 
 
-def test_the_sender_hears_retry_later_or_an_error() -> None:
+def test_sender_gets_retry_later_or_an_error() -> None:
     end = Limited(1.0, 1, "reject")
     other = (0x41, request_head(3))
     end.hear([write(1), write(2), (JOIN, request_head(7)), other])
@@ -349,7 +349,7 @@ def test_the_sender_hears_retry_later_or_an_error() -> None:
 
 
 @pytest.mark.parametrize("extended", [True, False])
-def test_answers_raft_and_what_is_for_the_link_itself_are_never_refused(extended: bool) -> None:
+def test_responses_raft_and_link_control_frames_are_never_rejected(extended: bool) -> None:
     end = Limited(1.0, 3, "reject", extended=extended)
     free = [(each, reply_head(each)) for each in (*range(0x10, 0x1D), *range(8), 0x21, 0x33, 0x31, 0xFF)]
     end.hear([write(1), *free, write(2), *free])
@@ -362,7 +362,7 @@ def test_answers_raft_and_what_is_for_the_link_itself_are_never_refused(extended
 
 
 @pytest.mark.parametrize("policy", ["pause", "reject"])
-def test_what_a_layer_below_has_refused_costs_nothing_and_stays_refused(policy: str) -> None:
+def test_frame_refused_by_a_lower_layer_is_free_and_stays_refused(policy: str) -> None:
     end = Limited(1.0, 6, policy)
     refused = RefusedFrame(write(7), ErrorCode.NOT_LEADER, "below")
     end.stack.receive([write(1), refused, refused, write(2)])
@@ -373,7 +373,7 @@ def test_what_a_layer_below_has_refused_costs_nothing_and_stays_refused(policy: 
 
 
 @pytest.mark.parametrize("policy", ["pause", "reject"])
-def test_an_empty_payload_is_no_trouble(policy: str) -> None:
+def test_empty_payload_is_handled(policy: str) -> None:
     end = Limited(1.0, 3, policy)
     end.hear([(WRITE, b""), (WRITE, b"")])
     end.run_until(3)
@@ -381,7 +381,7 @@ def test_an_empty_payload_is_no_trouble(policy: str) -> None:
     assert len(end.came) == 2
 
 
-def test_the_operators_costs_count() -> None:
+def test_configured_costs_apply() -> None:
     end = Limited(1.0, 10, costs=("ReplicateData=1", "0x32=10"))
     end.hear([*writes(10), (BEAT, request_head(1))])
     assert end.came == writes(10)

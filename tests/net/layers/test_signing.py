@@ -1,4 +1,4 @@
-"""The signing layer (wire-protocol.md, section 3), and an attacker between two of them."""
+"""Signing layer (wire-protocol.md, section 3), including tampered frames."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FRAMES: list[Frame] = [(0x32, b"\1abcdefg"), (0x20, b"\0"), LARGE, (0x20, b"\0")
 
 
 def heard(sent: list[Frame], altered: list[Frame], listener: End) -> None:
-    """Hold that of altered frames only the beginning that is unaltered comes up, and that the rest is noticed."""
+    """Assert that only the unaltered prefix is delivered and that the rest raises `SignatureError`."""
     signed = listener.came.copy()
     with pytest.raises(SignatureError):
         listener.hear(altered)
@@ -35,7 +35,7 @@ def heard(sent: list[Frame], altered: list[Frame], listener: End) -> None:
     assert came == sent[: len(came)]
 
 
-def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
+def test_layer_and_factory_implement_their_interfaces() -> None:
     factory = SigningFactory()
     verifyObject(IFrameLayerFactory, factory)
     layer = factory.layer(End([]).view)
@@ -44,7 +44,7 @@ def test_the_layer_and_its_factory_are_what_their_interfaces_say() -> None:
     verifyObject(IFrameLayer, layer)
 
 
-def test_a_signed_frame_is_the_one_that_the_specification_describes() -> None:
+def test_signed_frame_matches_the_specification() -> None:
     dialler = End([SigningFactory()])
     body = bytes.fromhex("0000000000000001185d72f95fc3df15000004d200000000")
     for sequence in range(3):
@@ -58,7 +58,7 @@ def test_a_signed_frame_is_the_one_that_the_specification_describes() -> None:
 
 
 def test_the_first_frame_signed_with_a_known_key_has_a_known_signature() -> None:
-    """The same by hand, without HMAC's implementation: H(key ^ opad ‖ H(key ^ ipad ‖ message))."""
+    """Compute the HMAC by hand: H(key ^ opad ‖ H(key ^ ipad ‖ message))."""
     dialler = End([SigningFactory()], keys=(bytes(range(32)), bytes(32)))
     ((_, payload),) = dialler.send((0x00, b"\0"))
     key = bytes(range(32)) + bytes(32)
@@ -85,7 +85,7 @@ def test_the_layer_signs_and_verifies_as_the_pure_functions_do(frames: list[Fram
 
 
 @given(frames_strategy, st.integers(1, 50), st.lists(st.integers(1, 4), max_size=6))
-def test_frames_come_back_however_they_are_written_and_cut(frames: list[Frame], chunk: int, writes: list[int]) -> None:
+def test_frames_round_trip_with_any_batching_and_chunking(frames: list[Frame], chunk: int, writes: list[int]) -> None:
     dialler, listener = pair(SigningFactory())
     frames = [(message_type, bytes((payload[0] & ~0x40,)) + payload[1:]) for message_type, payload in frames]
     rest = frames
@@ -98,7 +98,7 @@ def test_frames_come_back_however_they_are_written_and_cut(frames: list[Frame], 
 
 
 @given(st.data())
-def test_no_bit_can_be_changed(data: st.DataObject) -> None:
+def test_any_bit_flip_is_detected(data: st.DataObject) -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
     place = data.draw(st.integers(0, len(written) - 1))
@@ -111,7 +111,7 @@ def test_no_bit_can_be_changed(data: st.DataObject) -> None:
 
 
 @given(st.data())
-def test_no_frame_can_be_dropped_doubled_swapped_cut_stretched_or_brought_in(data: st.DataObject) -> None:
+def test_dropped_duplicated_swapped_resized_or_injected_frames_are_detected(data: st.DataObject) -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
     place = data.draw(st.integers(0, len(written) - 2))
@@ -135,7 +135,7 @@ def test_no_frame_can_be_dropped_doubled_swapped_cut_stretched_or_brought_in(dat
         assert len(listener.came) in (place, place + 1)
 
 
-def test_what_was_sent_before_cannot_be_sent_again_in_a_later_read() -> None:
+def test_replay_in_a_later_read_is_detected() -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
     listener.hear(written)
@@ -147,20 +147,20 @@ def test_what_was_sent_before_cannot_be_sent_again_in_a_later_read() -> None:
         assert again.came == FRAMES
 
 
-def test_a_frame_of_another_connection_is_none_of_this_one() -> None:
+def test_frame_from_another_connection_is_refused() -> None:
     written = End([SigningFactory()], keys=(b"x" * 32, b"y" * 32)).send(*FRAMES)
     _, listener = pair(SigningFactory())
     heard(FRAMES, written, listener)
     assert listener.came == []
 
 
-def test_a_frame_cannot_be_sent_back_to_where_it_comes_from() -> None:
+def test_reflected_frame_is_refused() -> None:
     dialler, _ = pair(SigningFactory())
     heard(FRAMES, dialler.send(*FRAMES), dialler)
     assert dialler.came == []
 
 
-def test_each_direction_counts_for_itself() -> None:
+def test_each_direction_has_its_own_sequence_number() -> None:
     dialler, listener = pair(SigningFactory())
     for _ in range(3):
         listener.hear(dialler.send(*FRAMES))
@@ -187,7 +187,7 @@ def test_a_good_signature_without_the_flag_is_refused() -> None:
     assert listener.came == []
 
 
-def test_nothing_comes_up_once_a_frame_did_not_verify() -> None:
+def test_nothing_is_delivered_after_a_verification_failure() -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
     with pytest.raises(SignatureError):
@@ -197,7 +197,7 @@ def test_nothing_comes_up_once_a_frame_did_not_verify() -> None:
     assert listener.came == []
 
 
-def test_without_keys_there_is_no_layer_and_with_keys_never_a_link_without_it() -> None:
+def test_layer_is_absent_without_keys_and_mandatory_with_keys() -> None:
     factory = SigningFactory()
     assert factory.layer(End([], keys=None).view) is None
     assert factory.layer(End([], keys=None, capabilities=0).view) is None
@@ -208,7 +208,7 @@ def test_without_keys_there_is_no_layer_and_with_keys_never_a_link_without_it() 
     assert not factory.base_peers
 
 
-def test_payloads_come_back_on_both_sides_of_the_length_from_which_they_are_signed_in_pieces() -> None:
+def test_payloads_round_trip_around_the_incremental_signing_threshold() -> None:
     dialler, listener = pair(SigningFactory())
     large: list[Any] = [(0x20, b"\0" + bytes(size)) for size in (8175, 8176, 8177, 8192, 1 << 20)]
     listener.hear(dialler.send(*large))

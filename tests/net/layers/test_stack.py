@@ -1,4 +1,4 @@
-"""A stack of layers: to add one touches no other."""
+"""Frame layer stack: ordering, configuration and independence of layers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def built_in(*overrides: str, counted: list[int] | None = None) -> list[Any]:
 
 
 class MaskLayer(FrameLayer):
-    """Masks what follows a payload's first byte."""
+    """Layer that masks all of the payload except its first byte."""
 
     def send(self, frames: list[tuple[int, bytes]]) -> None:
         self.below.send([(message_type, _masked(payload)) for message_type, payload in frames])
@@ -44,7 +44,7 @@ class MaskLayer(FrameLayer):
 
 @implementer(IFrameLayerFactory)
 class MaskFactory:
-    """Knows nothing of any other layer, nor they of it."""
+    """Factory of a layer that is independent of all others."""
 
     name = "mask"
     capability = 0
@@ -61,14 +61,14 @@ def _masked(payload: bytes) -> bytes:
     return payload[:1] + bytes(byte ^ 0x5A for byte in payload[1:])
 
 
-def test_a_plain_layer_is_what_the_interface_says() -> None:
+def test_base_layer_implements_the_interface() -> None:
     layer = FrameLayer()
     layer.above = layer.below = None
     verifyObject(IFrameLayer, layer)
     verifyObject(IFrameLayerFactory, MaskFactory(1))
 
 
-def test_an_empty_stack_is_a_wire() -> None:
+def test_empty_stack_passes_frames_through() -> None:
     sent: list[Any] = []
     came: list[Any] = []
     stack = Stack([], write=sent.extend, handle=came.extend)
@@ -78,7 +78,7 @@ def test_an_empty_stack_is_a_wire() -> None:
     assert (sent, came, len(stack)) == ([(1, b"a")], [(2, b"b")], 0)
 
 
-def test_layers_stand_in_their_order_and_are_closed() -> None:
+def test_layers_run_in_order_and_are_closed() -> None:
     closed: list[int] = []
 
     class Numbered(FrameLayer):
@@ -108,7 +108,7 @@ def test_layers_stand_in_their_order_and_are_closed() -> None:
 
 
 @pytest.mark.parametrize("order", [5, 15, 50, 85, 95])
-def test_a_layer_can_be_added_anywhere_and_touches_no_other(order: int) -> None:
+def test_layer_can_be_inserted_at_any_position(order: int) -> None:
     frames = [(0x20, b"\0" + TEXT), (0x32, b"\0beat"), (0x20, b"\0" + TEXT)]
     dialler, listener = pair(*built_in(*ALL), MaskFactory(order))
     plain, _ = pair(*built_in(*ALL))
@@ -119,7 +119,7 @@ def test_a_layer_can_be_added_anywhere_and_touches_no_other(order: int) -> None:
     assert [len(payload) for _, payload in dialler.written] != [len(payload) for _, payload in frames]
 
 
-def test_an_added_layer_weakens_no_signature() -> None:
+def test_added_layer_does_not_weaken_signing() -> None:
     dialler, listener = pair(*built_in(*ALL), MaskFactory(50))
     message_type, payload = dialler.send((0x32, b"\0beat"))[0]
     with pytest.raises(SignatureError):
@@ -133,7 +133,7 @@ def test_an_added_layer_weakens_no_signature() -> None:
     st.sampled_from(["off", "zstd", "lz4"]),
     st.booleans(),
 )
-def test_anything_goes_through_all_layers_unchanged(rows: list[Any], chunk: int, codec: str, keyed: bool) -> None:
+def test_any_frame_round_trips_through_all_layers(rows: list[Any], chunk: int, codec: str, keyed: bool) -> None:
     overrides = (*ALL[1:], f"compression.codec={codec}")
     dialler, listener = pair(*built_in(*overrides), keys=(b"d" * 32, b"l" * 32) if keyed else None)
     frames = [(message_type, encode_extension(extension, TEXT[:size])) for message_type, extension, size in rows]
@@ -170,12 +170,12 @@ def test_the_settings_reach_the_layers() -> None:
     assert counted == [2]
 
 
-def test_a_cost_that_is_none_stops_the_start() -> None:
+def test_invalid_cost_fails_at_startup() -> None:
     with pytest.raises(ConfigurationError, match="'Heartbeet=1'"):
         built_in("rate.per_second=5", "rate.costs=Heartbeet=1")
 
 
-def test_the_layer_of_the_documentation_works() -> None:
+def test_documented_example_layer_works() -> None:
     (block,) = (each for each in blocks_of(ROOT / "docs" / "reference" / "layers.md") if each.language == "python")
     names: dict[str, Any] = {}
     exec(block.text, names)

@@ -1,4 +1,4 @@
-"""The far end of a connection that does as the test says: it shakes hands by hand, and signs what it likes."""
+"""Scripted peer that performs the handshake manually and can sign arbitrary frames."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class Stranger(Protocol):
     """One connection to a node.
 
     Args:
-        node_id: whom it says that it is.
-        fields: what else its Hello says.
+        node_id: the node ID that it claims.
+        fields: overrides for its Hello.
 
     Attributes:
-        events: what it was sent, decoded; signatures are not looked at.
-        lost: the connection has ended.
+        events: decoded frames received; signatures are not verified.
+        lost: True once the connection has closed.
     """
 
     transport: Any
@@ -76,16 +76,16 @@ class Stranger(Protocol):
 
     @property
     def messages(self) -> list[Any]:
-        """What it was sent, whatever came with it."""
+        """Received messages, without their extensions."""
         return [each.message if isinstance(each, Extended) else each for each in self.events]
 
     @property
     def errors(self) -> list[int]:
-        """The codes of the errors that it was told."""
+        """Error codes received."""
         return [each.error_code for each in self.messages if isinstance(each, GenericError)]
 
     async def said(self, cls: type[Any]) -> Any:
-        """Return the first message of a class that it was sent."""
+        """Wait for and return the first received message of class `cls`."""
         await until(lambda: self.lost or any(isinstance(each, cls) for each in self.messages))
         found = [each for each in self.messages if isinstance(each, cls)]
         assert found, f"closed after {self.events}"
@@ -96,7 +96,7 @@ class Stranger(Protocol):
         return Hello(**(self._fields | fields)).encode_frame()
 
     async def greet(self, credential: NodeCredential | None = None) -> bytes:
-        """Say Hello; return the proof that the node wants now, as a frame, or nothing where there is no key."""
+        """Send Hello and return the expected proof frame, or empty bytes without a key."""
         hello = self.hello(key_id=credential.key_id if credential is not None else "")
         self.transport.write(hello)
         reply = await self.said(HelloReply)
@@ -107,7 +107,7 @@ class Stranger(Protocol):
         return AuthProof(proof(self._keys, DIALLER)).encode_frame()
 
     async def link(self, credential: NodeCredential | None = None) -> Stranger:
-        """Shake hands."""
+        """Complete the handshake."""
         self.transport.write(await self.greet(credential))
         if credential is not None:
             assert (await self.said(AuthResult)).status == 0
@@ -115,11 +115,11 @@ class Stranger(Protocol):
         return self
 
     def frame(self, message: Message, extension: Extension | None = None) -> bytes:
-        """Return a frame, signed where it has keys."""
+        """Return a frame, signed if there are session keys."""
         return self.raw(message.TYPE, encode_extended(message, extension or Extension())[BODY_AT:])
 
     def raw(self, message_type: int, payload: bytes) -> bytes:
-        """Return a frame of any payload, signed where it has keys."""
+        """Return a frame with an arbitrary payload, signed if there are session keys."""
         if self._keys is None:
             return reframed(b"HCRA\2" + bytes((message_type,)) + bytes(8), payload)
         signed = sign(self._keys.dialler, self._sent, message_type, bytes((payload[0] | 0x40,)) + payload[1:])

@@ -1,4 +1,4 @@
-"""Messages such as a plug-in brings, and the plug-in that answers them."""
+"""Test plug-in with an echo request and its handler."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Probe(Message, frozen=True, gc=False):
-    """Asks for its content back: who sent it, over which link, as which of that link's."""
+    """Echo request, with a link tag and a per-link sequence number."""
 
     TYPE: ClassVar[int] = 0x90
     ANSWER: ClassVar[int] = 0x91
@@ -49,7 +49,7 @@ def reply(message: Probe) -> ProbeReply:
 
 @implementer(IMessageHandler)
 class ProbeHandler:
-    """Answers a Probe at once, unless the test says otherwise."""
+    """Handler that echoes a Probe immediately, unless the test replaces `answer`."""
 
     message_type = Probe.TYPE
     requires_auth = True

@@ -1,4 +1,4 @@
-"""Nodes without clients: the cluster port as `hypercache.roles.node` wires it, on real sockets of this reactor."""
+"""Test nodes with only a cluster port, wired as in `hypercache.roles.node`, on real sockets."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ if TYPE_CHECKING:
 
 CLUSTER = 77
 NOWHERE = "127.0.0.1:1"
-"""An advertised address at which nobody is: a node that has it is dialled by nobody."""
+"""Advertised address with no listener, so that no peer can dial the node."""
 
 DAY_SECONDS = 24 * 3600.0
-# A busy machine takes its time for what a link waits for; tests of these deadlines set their own.
+# Generous timeouts for busy machines. Tests of a timeout set their own value.
 UNHURRIED = [
     f"cluster.{name}=180"
     for name in ("silence", "connect_timeout", "hello_timeout", "auth_timeout", "request_timeout", "frame_timeout")
@@ -45,28 +45,27 @@ UNHURRIED = [
 
 
 class Handled(msgspec.Struct, frozen=True):
-    """What reached a handler."""
+    """A message that reached a handler, and its link."""
 
     link: Any
     message: Any
 
 
 class LinkedNode:
-    """A node that links with others.
+    """A node that links with other nodes.
 
     Args:
         directory: its data directory.
-        node_id: its id.
-        lean: listens.
-        overrides: settings, ``section.key=value`` each.
-        tls: of the cluster port.
-        wall: its clock.
-        layers: frame layers of plug-ins.
-        seed: of its nonces.
+        node_id: its ID.
+        lean: the reactor to listen on.
+        overrides: settings, each as ``section.key=value``.
+        tls: TLS settings of the cluster port.
+        wall: its wall clock.
+        layers: plug-in frame layers.
 
     Attributes:
-        handled: what reached its handlers, in order.
-        probes: the handler of Probe.
+        handled: messages that reached its handlers, in order.
+        probes: the Probe handler.
     """
 
     def __init__(
@@ -93,7 +92,7 @@ class LinkedNode:
         self.replication = Replication(
             self.keyspace,
             node_id,
-            # What is exchanged is counted: nothing is compared in the background.
+            # Tests count messages, so background repair is effectively disabled.
             msgspec.structs.replace(settings.replication, outbox=1000, window=500, repair_interval=1e6),
             max_frame=settings.cluster.max_frame,
             clock=reactor,
@@ -120,7 +119,7 @@ class LinkedNode:
         self._port: Any = None
 
     async def start(self, port: int = 0) -> LinkedNode:
-        """Listen, and join whom it is to join."""
+        """Listen and join the configured nodes."""
         self._port = await serverFromString(self._lean, f"tcp:{port}:interface=127.0.0.1").listen(self.peering.port_factory)
         self.peering.join(self._port.getHost(), "")
         for message_type in range(256):
@@ -140,7 +139,7 @@ class LinkedNode:
 
     @property
     def port(self) -> int:
-        """Where it listens."""
+        """The listening port."""
         number: int = self._port.getHost().port
         return number
 
@@ -157,7 +156,7 @@ class LinkedNode:
         return self.membership.member(other.node_id)
 
     def link_to(self, other: LinkedNode) -> PeerLink:
-        """Return the link over which another node is a member."""
+        """Return the link to another member."""
         member = self.member(other)
         assert member is not None and member.link is not None
         return member.link
@@ -168,7 +167,7 @@ class LinkedNode:
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether its members have all that was written here."""
+        """Whether all local writes have been replicated."""
         return not self.replication.anti_entropy.jobs and all(feed.is_in_sync for feed in self.replicator.feeds.values())
 
     def of(self, cls: type[Any]) -> list[Any]:
@@ -176,7 +175,7 @@ class LinkedNode:
         return [each.message for each in self.handled if isinstance(each.message, cls)]
 
     async def stop(self) -> None:
-        """End in good order, and at once where that takes longer than a moment."""
+        """Shut down gracefully; abort links that are still open after 0.5 s."""
         if self._port is None:
             self.identity.close()
             return
@@ -195,7 +194,7 @@ class LinkedNode:
 
 
 class Nodes:
-    """The nodes of a test: made, and ended with it."""
+    """Creates a test's nodes and stops them afterwards."""
 
     def __init__(self, directory: Path, lean: EpollReactor) -> None:
         self.directory = directory
@@ -223,7 +222,7 @@ class Nodes:
 
 
 def joining(*others: LinkedNode | int) -> str:
-    """Return the setting that has a node join others, or ports."""
+    """Return the `cluster.join` setting for the given nodes or ports."""
     ports = [other if isinstance(other, int) else other.port for other in others]
     return f"cluster.join={','.join(f'127.0.0.1:{port}' for port in ports)}"
 
@@ -236,13 +235,13 @@ async def linked(*nodes: LinkedNode) -> None:
 def credential(
     key_id: str = "main", *, node_id: int = 0, start: float = -DAY_SECONDS, end: float = DAY_SECONDS, seed: int = 1
 ) -> Any:
-    """Return a key, valid from and to so many seconds from now."""
+    """Return a key valid from `start` to `end`, in seconds from now."""
     now = time.time()
     return key(key_id, node_id, now + start, now + end, seed)
 
 
 def key_file(path: Path, *credentials: NodeCredential) -> str:
-    """Write keys to a file, one more where it is there; return the setting that names it."""
+    """Append keys to a file, creating it if needed, and return the setting that names it."""
     for each in credentials or (credential(),):
         add_key(path, each)
     return f"security.key_file={path}"

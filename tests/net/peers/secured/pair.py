@@ -1,4 +1,4 @@
-"""Both ends of one link in memory: what one writes the test hands to the other, changed as it likes."""
+"""Both ends of an in-memory link; the test relays the frames and may alter them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ BODY_AT = 14
 
 
 class PairTerms(Terms):
-    """Terms of a node whose nonces differ."""
+    """Handshake terms with a new nonce for each Hello."""
 
     def __init__(self, provider: Any, node_id: int, seed: int, **options: Any) -> None:
         super().__init__(provider, node_id=node_id, **options)
@@ -47,22 +47,22 @@ class PairTerms(Terms):
 
 
 class Side:
-    """One end.
+    """One end of the link.
 
     Args:
-        node_id: of the node.
-        clock: of both.
-        dialled: whether it dialled.
-        seed: of its nonces.
+        node_id: the node's ID.
+        clock: shared by both ends.
+        dialled: True for the dialer.
+        seed: seed for its nonces.
         credentials: its keys.
-        provider: where it is not one of keys.
-        layers: beside the signing layer.
-        capabilities: what it says it can.
+        provider: replaces the shared-key provider.
+        layers: layers in addition to signing.
+        capabilities: the capabilities that it advertises.
 
     Attributes:
-        handled: the messages that reached its handlers.
-        handlers: what answers them.
-        answers: what it was answered, errors too.
+        handled: messages that reached its handlers.
+        handlers: response function by message type.
+        answers: responses and errors received.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Side:
         return self.handlers[message.TYPE](message)
 
     def ask(self, message: Any, *, timeout: float | None = None) -> None:
-        """Send a request; what comes of it goes to `answers`."""
+        """Send a request and append its result to `answers`."""
         asked: Deferred[Any] = self.link.request(message, timeout=timeout)
         asked.addErrback(lambda failure: failure.value)
         asked.addCallback(self.answers.append)
@@ -118,7 +118,7 @@ class Side:
         return frames_of(data)
 
     def hear(self, data: bytes, *, cut: Sequence[int] = ()) -> None:
-        """Read bytes, in pieces that end at the places given."""
+        """Receive bytes, split at the offsets in `cut`."""
         start = 0
         for end in (*sorted(cut), len(data)):
             if end > start and self.link.connected_now:
@@ -139,7 +139,7 @@ class Side:
 
     @property
     def is_over(self) -> bool:
-        """Whether it has closed the connection, or is about to and handles nothing more."""
+        """Whether it has closed or is closing the connection and handles no more frames."""
         return self.link.ended
 
 
@@ -147,12 +147,12 @@ class Pair:
     """Both ends of one link.
 
     Args:
-        seed: of the nonces.
-        change: what becomes of each frame on its way, given the side that it comes from; nothing where it is not given.
-        dialler, listener: options of the sides.
+        seed: seed for the nonces.
+        change: maps (sender, frame) to the frames to deliver. By default, frames pass unchanged.
+        dialler, listener: options for each side.
 
     Attributes:
-        sent: the frames that each side has written, as written.
+        sent: the unaltered frames that each side wrote.
     """
 
     def __init__(
@@ -176,13 +176,13 @@ class Pair:
         return self.dialler, self.listener
 
     def negotiate(self) -> Pair:
-        """Have the dialler say Hello, and pass on what comes of it."""
+        """Start the handshake and relay frames until both sides are idle."""
         self.dialler.link.negotiate().addBoth(self.outcome.append)
         self.run()
         return self
 
     def step(self) -> bool:
-        """Pass on what each side has written; return whether there was anything."""
+        """Relay each side's pending frames and return whether there were any."""
         moved = False
         for source, target in (self.sides, self.sides[::-1]):
             frames = source.written()
@@ -192,7 +192,7 @@ class Pair:
                 for changed in [each] if self.change is None else self.change(source, each):
                     target.hear(changed)
         if not moved and any(side.is_gone for side in self.sides):
-            # What was written before the end has arrived.
+            # All data written before the close has been delivered.
             self.end()
         return moved
 
@@ -201,7 +201,7 @@ class Pair:
             pass
 
     def end(self) -> None:
-        """Have the connection end."""
+        """Close the connection on both sides."""
         for side in self.sides:
             side.lose()
 
@@ -211,7 +211,7 @@ class Pair:
         return not any(side.is_trusted or side.handled or side.answers for side in self.sides)
 
     def is_over(self, seconds: float = 20.0) -> bool:
-        """Return whether both sides give up within so many seconds."""
+        """Return whether both sides close the link within `seconds`."""
         for _ in range(round(2 * seconds)):
             self.run()
             self.clock.advance(0.5)
@@ -219,7 +219,7 @@ class Pair:
 
 
 def frames_of(data: bytes) -> list[bytes]:
-    """Return the frames that sound bytes consist of."""
+    """Split a valid byte stream into frames."""
     frames = []
     while data:
         end = BODY_AT + int.from_bytes(data[6:10], "big")
@@ -229,21 +229,21 @@ def frames_of(data: bytes) -> list[bytes]:
 
 
 def messages_of(frames: Iterable[bytes]) -> list[Any]:
-    """Return what frames of version 0x02 carry, signatures left alone."""
+    """Decode version 0x02 frames without verifying signatures."""
     decoder = Decoder()
     decoder.extended = True
     return [event.message for event in decoder.feed(b"".join(frames)) if isinstance(event, Extended)]
 
 
 def reframed(frame: bytes, payload: bytes | None = None, *, version: int | None = None, message_type: int | None = None) -> bytes:
-    """Return a frame with another payload, version or type, and the checksum that it needs."""
+    """Return the frame with another payload, version or type, and a valid checksum."""
     body = frame[BODY_AT:] if payload is None else payload
     head = (frame[4] if version is None else version, frame[5] if message_type is None else message_type)
     return HEADER.pack(MAGIC_NUMBER, *head, len(body), crc32(body)) + body
 
 
 def flipped(frame: bytes, bit: int) -> bytes:
-    """Return a frame with one bit changed, and with the checksum that it needs where that bit is in the payload."""
+    """Return the frame with one bit flipped. The checksum is recomputed if the bit is in the payload."""
     changed = bytearray(frame)
     changed[bit // 8] ^= 1 << bit % 8
     return reframed(bytes(changed)) if bit // 8 >= BODY_AT else bytes(changed)

@@ -1,4 +1,4 @@
-"""An attacker on the link: a real TCP relay that sees whole frames, and does with them what the test says."""
+"""Frame-aware TCP relay that lets a test tamper with a link."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ TO_DIALLER = 1
 
 
 class Connection:
-    """One connection that goes through the relay.
+    """One relayed connection.
 
     Attributes:
-        frames: those that came so far, as they came, by direction.
-        is_open: both halves stand.
-        silent: nothing is passed on any more, in either direction, and nobody is told.
+        frames: the unaltered frames received so far, by direction.
+        is_open: both halves are connected.
+        silent: drop all traffic in both directions without closing the connection.
     """
 
     def __init__(self, relay: Relay) -> None:
@@ -44,7 +44,7 @@ class Connection:
             end.transport.write(data)
 
     def opened(self, half: Half) -> None:
-        """The far half stands."""
+        """Attach the target-side half and send the buffered data."""
         self.ends[TO_LISTENER] = half
         early, self._early = self._early, []
         for data in early:
@@ -56,7 +56,7 @@ class Connection:
         self.frames[direction].append(frame)
 
     def cut(self) -> None:
-        """End both halves at once."""
+        """Abort both halves."""
         self.is_open = False
         for end in self.ends:
             if end is not None and end.transport is not None:
@@ -64,7 +64,7 @@ class Connection:
 
 
 class Half(Protocol):
-    """The relay's end of one half; what it reads goes in a direction."""
+    """The relay's end of one half; forwards received data in one direction."""
 
     transport: Any
 
@@ -83,7 +83,7 @@ class Half(Protocol):
             data = data[end:]
         self._unread = data
         if data and not MAGIC.startswith(data[:4]) and not data.startswith(MAGIC):
-            # TLS, for one: passed on as it is.
+            # Forward unframed data, such as TLS, unchanged.
             self._unread = b""
             self._connection.put(self._direction, data)
 
@@ -98,12 +98,12 @@ def untouched(connection: Connection, direction: int, frame: bytes) -> list[byte
 
 
 class Relay:
-    """Listens, and passes on what comes to another port.
+    """Forwards connections to another port.
 
     Attributes:
-        target: that port.
-        change: is given a connection, a direction and a frame, and returns what is sent instead.
-        connections: all that there were.
+        target: the port to forward to.
+        change: maps (connection, direction, frame) to the frames to send.
+        connections: all connections so far, including closed ones.
     """
 
     def __init__(self) -> None:
@@ -126,7 +126,7 @@ class Relay:
         return [each for each in self.connections if each.is_open]
 
     def accept(self) -> Half:
-        """Return the near half of a new connection; the far one follows."""
+        """Return the client-side half of a new connection and start connecting to the target."""
         connection = Connection(self)
         self.connections.append(connection)
         near = Half(connection, TO_LISTENER)

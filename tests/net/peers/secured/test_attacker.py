@@ -1,4 +1,4 @@
-"""An attacker between two nodes, on real sockets: nothing that it does reaches a handler, and the nodes find each other again."""
+"""Man-in-the-middle tampering on real sockets: no altered message is handled, and the nodes reconnect."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ def content(tag: int, number: int) -> bytes:
 
 
 class Talk:
-    """Has nodes ask each other over whatever link they have, all the time.
+    """Continuous probe traffic between nodes over their current links.
 
-    Each link has a tag of its own, and numbers its questions.
+    Each link has its own tag and sequence numbers.
     """
 
     def __init__(self, *nodes: LinkedNode) -> None:
@@ -85,7 +85,7 @@ class Talk:
             self.wrong.append(result)
 
     def check(self) -> None:
-        """Hold what was handled against what was asked."""
+        """Compare the handled messages with the requests sent."""
         assert not self.wrong
         tagged: dict[int, PeerLink] = {}
         for node in self.nodes:
@@ -108,12 +108,12 @@ class Talk:
 
 
 class Attacker:
-    """What the relay does, and when.
+    """Applies attacks to relayed frames.
 
     Attributes:
-        armed: what is done to the next frame that suits it.
-        done: how often it struck.
-        recorded: frames of connections that are over, by direction.
+        armed: the attack to apply to the next suitable frame.
+        done: number of attacks applied.
+        recorded: frames of closed connections, by direction.
     """
 
     def __init__(self, relay: Relay, seed: int = 1) -> None:
@@ -139,7 +139,7 @@ class Attacker:
         self.armed = None
         sent = attack(self, connection, direction, frame)
         if sent == [frame]:
-            # There was nothing to do yet.
+            # The attack did not apply to this frame.
             self.armed = attack
         else:
             self.done += 1
@@ -196,7 +196,7 @@ def truncate(attacker: Attacker, connection: Connection, direction: int, frame: 
 
 
 def lengthen(attacker: Attacker, connection: Connection, direction: int, frame: bytes) -> list[bytes]:
-    # Behind the fixed parts of Hello and the proofs bytes are ignored, but they are covered; AuthResult alone is not, whole.
+    # Trailing bytes of Hello and the proofs are ignored but authenticated. Only AuthResult is not fully authenticated.
     return [reframed(frame, frame[BODY_AT:] + b"\0")] if frame[5] != AuthResult.TYPE else [frame]
 
 
@@ -242,7 +242,7 @@ async def relay() -> AsyncIterator[Relay]:
 
 
 async def attacked_pair(nodes: Nodes, relay: Relay) -> tuple[LinkedNode, LinkedNode, Talk]:
-    """Return two nodes whose only way to each other is the relay, and who talk."""
+    """Return two nodes that exchange probes and can reach each other only through the relay."""
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys, *QUICK, f"node.advertise=127.0.0.1:{relay.port}")
     relay.target = one.port
@@ -261,7 +261,7 @@ async def recovered(one: LinkedNode, two: LinkedNode, talk: Talk) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_each_attack_breaks_the_link_alone_and_the_nodes_link_again(nodes: Nodes, relay: Relay, log: list[str]) -> None:
+async def test_each_attack_only_breaks_the_link_and_the_nodes_reconnect(nodes: Nodes, relay: Relay, log: list[str]) -> None:
     one, two, talk = await attacked_pair(nodes, relay)
     attacker = Attacker(relay)
     for name, attack in ATTACKS.items():
@@ -292,7 +292,7 @@ async def attack_at_random(nodes: Nodes, relay: Relay, seed: int, count: int) ->
         frames = rng.randrange(60)
         connection = relay.connections[-1]
         seen = sum(map(len, connection.frames)) + frames
-        # A new connection is attacked while it shakes hands, every now and then.
+        # Sometimes attack a new connection during its handshake.
         await until(
             lambda connection=connection, seen=seen: (
                 sum(map(len, connection.frames)) >= seen  # type: ignore[misc]
@@ -311,12 +311,12 @@ async def attack_at_random(nodes: Nodes, relay: Relay, seed: int, count: int) ->
 
 @pytest.mark.parametrize("seed", [1])
 @pytest_twisted.ensureDeferred
-async def test_attacks_at_random_let_no_changed_message_through(nodes: Nodes, relay: Relay, seed: int) -> None:
+async def test_random_attacks_let_no_altered_message_through(nodes: Nodes, relay: Relay, seed: int) -> None:
     await attack_at_random(nodes, relay, seed, 30)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 12))
 @pytest_twisted.ensureDeferred
-async def test_very_many_attacks_at_random_let_no_changed_message_through(nodes: Nodes, relay: Relay, seed: int) -> None:
+async def test_many_random_attacks_let_no_altered_message_through(nodes: Nodes, relay: Relay, seed: int) -> None:
     await attack_at_random(nodes, relay, seed, 300)

@@ -1,4 +1,4 @@
-"""Base peers beside extended ones: they get what version 0x01 promises (wire-protocol.md, sections 1 and 2)."""
+"""Version 0x01 guarantees for base peers in a cluster of extended peers (wire-protocol.md, sections 1 and 2)."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ DONE = ReplicateResponse(0, 0)
 
 
 def is_base_alone(peer: Any) -> bool:
-    """Whether a peer was never sent a frame of another version."""
+    """Return whether the peer received only version 0x01 frames."""
     return all(each[4] == 1 for each in frames_of(peer.data))
 
 
 async def answered(peer: Stranger, data: bytes, count: int) -> list[Any]:
-    """Send bytes, and return so many events that come."""
+    """Send bytes and return the next `count` messages received."""
     peer.events.clear()
     peer.transport.write(data)
     await until(lambda: len(peer.events) >= count or peer.lost)
@@ -57,7 +57,7 @@ async def answered(peer: Stranger, data: bytes, count: int) -> list[Any]:
 
 @pytest_twisted.async_yield_fixture
 async def members(nodes: Nodes) -> AsyncIterator[list[LinkedNode]]:
-    """Two nodes that let everybody in, linked with each other by version 0x02 with every layer that there is."""
+    """Two nodes without authentication, linked by version 0x02 with compression and rate limiting."""
     one = await nodes.start(1, *LAYERS)
     two = await nodes.start(2, *LAYERS, joining(one))
     await linked(one, two)
@@ -67,7 +67,7 @@ async def members(nodes: Nodes) -> AsyncIterator[list[LinkedNode]]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_every_promise_of_version_1_holds(members: list[LinkedNode]) -> None:
+async def test_version_1_guarantees_hold(members: list[LinkedNode]) -> None:
     one, two = members
     peer = await approach(one)
     # Heartbeats, writes and the ring; in one write, and by single bytes.
@@ -81,15 +81,15 @@ async def test_every_promise_of_version_1_holds(members: list[LinkedNode]) -> No
         assert (first, second, fourth) == (HeartbeatResponse(1, 0), DONE, HeartbeatResponse(2, 0))
         assert isinstance(third, HashRingUpdate)
         assert {node.node_id for node in third.nodes} == {1, 2}
-    # What it has written is stamped, and goes to the members.
+    # The base peer's write is stamped and replicated to the members.
     await until(lambda: two.keyspace.by_name("default", create=True).get(b"k") == b"v")  # type: ignore[union-attr]
-    # Very many in one write, each answered, in order.
+    # Many pipelined requests are answered in order.
     assert await answered(peer, b"".join(map(beat, range(5000))), 5000) == [HeartbeatResponse(each, 0) for each in range(5000)]
     assert is_base_alone(peer)
 
 
 @pytest_twisted.ensureDeferred
-async def test_errors_are_what_version_1_knows(members: list[LinkedNode]) -> None:
+async def test_errors_use_version_1_codes(members: list[LinkedNode]) -> None:
     one, _ = members
     peer = await approach(one)
     too_large = HEADER.pack(MAGIC_NUMBER, 1, 0x32, 1 << 31, 0)
@@ -106,9 +106,9 @@ async def test_errors_are_what_version_1_knows(members: list[LinkedNode]) -> Non
     assert [each.error_code for each in errors[:-1]] == [1, 2, 3, 4, 5]
     assert [each.extra_data for each in errors[:2]] == [0x99, 2]
     assert errors[-1] == HeartbeatResponse(7, 0)
-    # Errors that it sends are never answered, nor are answers that nobody waits for.
+    # Errors and unsolicited responses get no response.
     assert await answered(peer, GenericError(1, 0, "x").encode_frame() * 100 + DONE.encode_frame() * 100 + beat(8), 1)
-    # Codes of our own are 0x0007 to it; a malformed message closes.
+    # Extended error codes are sent as 0x0007. A malformed message closes the link.
     (last,) = await answered(peer, frame(1, 0x20, b"short"), 1)
     assert (last.error_code, last.message[:9]) == (7, "malformed")
     await until(lambda: peer.lost)
@@ -117,7 +117,7 @@ async def test_errors_are_what_version_1_knows(members: list[LinkedNode]) -> Non
 
 
 @pytest_twisted.ensureDeferred
-async def test_answers_leave_in_the_order_of_the_requests_whenever_they_are_ready(members: list[LinkedNode]) -> None:
+async def test_responses_are_sent_in_request_order(members: list[LinkedNode]) -> None:
     one, _ = members
     ready: list[Deferred[Any]] = []
 
@@ -160,24 +160,24 @@ async def test_a_base_peer_that_joins_gets_every_write_as_plain_frames(members: 
         assert store is not None
         store.put(b"of node %d" % node.node_id, b"compressible " * 1000)
         node.replicator.poke()
-    # Node one sends what was written there; node two cannot reach a peer without an address.
+    # Node one replicates its own write; node two cannot reach a peer without an address.
     await until(lambda: b"of node 1" in acknowledge())
     written = {message.key: message.value for message in acknowledged if isinstance(message, ReplicateData)}
     assert written[b"of node 1"] == b"compressible " * 1000
     await until(lambda: two.keyspace.by_name("default").get(b"of node 1"))  # type: ignore[union-attr]
     assert is_base_alone(peer)
     assert {link.node_id for link in one.membership.links()} == {2, 70}
-    # What the base member writes is stamped, and told on by nobody but itself.
+    # The base member's write is stamped, but no other node forwards it.
     peer.transport.write(write(b"v"))
     await until(lambda: one.keyspace.by_name("default").get(b"k") == b"v")  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("policy", ["pause", "reject"])
 @pytest_twisted.ensureDeferred
-async def test_the_rate_limit_holds_base_peers_too_and_loses_no_answer(nodes: Nodes, policy: str) -> None:
+async def test_rate_limit_applies_to_base_peers_and_loses_no_response(nodes: Nodes, policy: str) -> None:
     one = await nodes.start(1, "rate.per_second=2000", "rate.burst=300", f"rate.policy={policy}")
     peer = await approach(one)
-    # By its first frame it is known for a base peer; what comes in the same read with that is not limited.
+    # The first frame identifies a base peer. Frames in the same read are not rate limited.
     assert await answered(peer, beat(1), 1)
     count = 400
     answers = await answered(peer, (beat(1) + write(b"v")) * count, 2 * count)
@@ -195,7 +195,7 @@ async def test_the_rate_limit_holds_base_peers_too_and_loses_no_answer(nodes: No
 
 
 class BaseListener(Protocol):
-    """A peer of version 0x01 that is dialled: it does not know Hello."""
+    """Listening version 0x01 peer, which does not know Hello."""
 
     transport: Any
 
@@ -230,7 +230,7 @@ class BaseListener(Protocol):
 
 @pytest.mark.parametrize("greeting", [b"", beat(1), KeepAlive().encode_frame()], ids=["silent", "speaks first", "keeps alive"])
 @pytest_twisted.ensureDeferred
-async def test_a_base_peer_that_is_dialled_is_linked_beside_an_extended_one(nodes: Nodes, greeting: bytes) -> None:
+async def test_dialed_base_peer_is_linked_alongside_an_extended_peer(nodes: Nodes, greeting: bytes) -> None:
     made: list[BaseListener] = []
 
     def build(addr: Any) -> BaseListener:
