@@ -280,6 +280,7 @@ class KeyspaceLike(Protocol):
     expires_unasked: bool
     peak_bytes: int
     events: Any
+    before_advance: Callable[[], None]
 
     def advance(self, now_ms: int) -> None: ...
     def by_index(self, index: int) -> StoreLike | None: ...

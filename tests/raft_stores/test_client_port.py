@@ -207,7 +207,10 @@ def test_a_pause_after_a_run_is_waited_for_as_ever() -> None:
     client, wire = door.client()
     client.dataReceived(request(b"CLIENT", b"PAUSE", b"100") + SET)
     assert wire.taken() == OK
-    assert wire.producerState == "paused"
+    # A paused client is still read, so that its close is noticed.
+    assert wire.producerState == "producing"
+    door.turn()
+    assert wire.taken() == b""
     door.clock.advance(0.2)
     door.turn()
     assert wire.taken() == OK

@@ -119,7 +119,7 @@ class Saver(Sink):
         """Count a flush."""
         self.changes += 1
 
-    def turned(self) -> None:
+    def on_iteration_end(self) -> None:
         """Begin a snapshot that has waited for a script to end."""
         if self._waits_for_script:
             self._begin(self._number)

@@ -34,7 +34,12 @@ class Filtering:
             # Subscribe to changes only once a proxy wants filters.
             self._changes = changes
             self.pusher = FilterPusher(
-                self._filters, clock=clock, version=lambda: ring.committed.version, drain=changes.drain, wants=_is_proxy
+                self._filters,
+                clock=clock,
+                version=lambda: ring.committed.version,
+                drain=changes.drain,
+                wants=_is_proxy,
+                script_suspended=lambda: changes.script_suspended(),
             )
         ring.committed_changed.append(self._ring_changed)
 

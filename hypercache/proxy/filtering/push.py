@@ -43,12 +43,14 @@ class FilterPusher:
         version: Callable[[], int],
         drain: Callable[[], None],
         wants: Callable[[PeerLink], bool] | None = None,
+        script_suspended: Callable[[], bool] = bool,
     ) -> None:
         self._filters = filters
         self._clock = clock
         self._version = version  # returns this node's ring version
         # Drains `Changes`, so that each update reflects the node's keys at the time of sending.
         self._drain = drain
+        self._script_suspended = script_suspended
         self._wants = wants  # selects among the peers with capability bit 0; None for all
         self._transfers: dict[PeerLink, dict[str, _Transfer]] = {}
         self._timer: Any = None
@@ -111,6 +113,10 @@ class FilterPusher:
     def _push(self) -> None:
         self._timer = None
         if not self._transfers:
+            return
+        if self._script_suspended():
+            # Draining now would log and replicate half of the script.
+            self._schedule(FILTER_PUSH_SECONDS)
             return
         more = False
         try:

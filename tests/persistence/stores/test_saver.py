@@ -46,13 +46,13 @@ def test_a_snapshot_does_not_hold_half_of_a_script(ends: bool) -> None:
     before = node.held()
     node.kept.save()
     # The script starts while the log is rotated.
-    node.changes.halfway = lambda: True
+    node.changes.script_suspended = lambda: True
     node.store.put(b"first half", b"1")
     node.pass_time(1)
     node.settle()
     if ends:
         node.store.put(b"second half", b"1")
-        node.changes.halfway = lambda: False
+        node.changes.script_suspended = lambda: False
         node.settle()
     assert node.again(*LOG, disk=copied(node.disk)).held() == (node.held() if ends else before)
     assert node.kept.saving != ends

@@ -49,7 +49,13 @@ class Pair:
         self.changes = Changes(self.keyspace, self.clock)
         self.filters = StoreFilters(self.keyspace, clock=self.clock, wanted=lambda store: store.name not in self.unwanted)
         self.changes.add(self.filters)
-        self.pusher = FilterPusher(self.filters, clock=self.clock, version=lambda: self.version, drain=self.changes.drain)
+        self.pusher = FilterPusher(
+            self.filters,
+            clock=self.clock,
+            version=lambda: self.version,
+            drain=self.changes.drain,
+            script_suspended=lambda: self.changes.script_suspended(),
+        )
         self.view = FilterView(self.clock)
         self.view.version = 1
         holder = OneWayHandler(FilterUpdate, FilterView(self.clock).take, self.pusher.take)
@@ -529,3 +535,16 @@ def test_a_proxy_believes_by_the_version_of_its_ring() -> None:
     for told in ring.committed_changed:
         told(ring.committed, new)
     assert filtering.view.version == 9
+
+
+def test_a_filter_push_does_not_report_half_of_a_suspended_script() -> None:
+    pair = Pair()
+    pair.settle()
+    pair.changes.script_suspended = lambda: True
+    pair.store.put(b"first half", b"1")
+    pair.advance(1.5)
+    assert b"first half" in pair.store.dirty
+    pair.changes.script_suspended = lambda: False
+    pair.advance(0.1)
+    assert not pair.store.dirty
+    assert pair.view.may_contain(HOLDER, "default", b"first half")
